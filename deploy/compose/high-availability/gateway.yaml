@@ -32,6 +32,8 @@ upstreams:
     connect_timeout: 1s
     health_check: {port: 8001, path: /readyz, interval: 2s}
 
+defaults: {compress: true}
+
 routes:
   # The real-time server's /api is only for backends, so it has no route.
   - {name: connection, path: /connection/, upstream: realtime}

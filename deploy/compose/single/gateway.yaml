@@ -11,6 +11,8 @@ upstreams:
   app: {targets: ["app:9100"], resolve_interval: 2s}
   realtime: {targets: ["realtime:8000"], resolve_interval: 2s}
 
+defaults: {compress: true}
+
 routes:
   # The real-time server's /api is only for backends, so it has no route.
   - {name: connection, path: /connection/, upstream: realtime}

@@ -29,6 +29,8 @@ upstreams:
   app: {targets: ["app:8000"]}  # the Service of your application
   realtime: {targets: ["realtime:8000"]}
 
+defaults: {compress: true}
+
 routes:
   # The real-time server's /api is only for backends, so it has no route.
   - {name: connection, path: /connection/, upstream: realtime}

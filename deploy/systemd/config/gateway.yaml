@@ -12,6 +12,8 @@ upstreams:
   app: {targets: ["127.0.0.1:9100"]}  # your application
   realtime: {targets: ["127.0.0.1:8000"]}
 
+defaults: {compress: true}
+
 routes:
   # The real-time server's /api is only for backends, so it has no route.
   - {name: connection, path: /connection/, upstream: realtime}

@@ -1,9 +1,10 @@
-"""The gateway settings of every deployment have the routes that the other services need."""
+"""The gateway settings of every deployment do what those of `fastcore up --production` do."""
 
 from pathlib import Path
 
 import pytest
 
+from fastcore_services.cli.up.routes import PRODUCTION_SETTINGS
 from tests.support.processes import ROOT
 
 DEPLOY = ROOT / "deploy"
@@ -13,3 +14,8 @@ FILES = sorted(file for file in DEPLOY.rglob("gateway.yaml") if "upstreams:" in 
 @pytest.mark.parametrize("file", FILES, ids=lambda file: str(file.parent.relative_to(DEPLOY)))
 def test_gateway_has_the_internal_route_for_streams(file: Path) -> None:
     assert "exact: /_fastcore/stream, internal: true, upstream: realtime}" in file.read_text()
+
+
+@pytest.mark.parametrize("file", FILES, ids=lambda file: str(file.parent.relative_to(DEPLOY)))
+def test_gateway_compresses_as_it_does_under_up_in_production(file: Path) -> None:
+    assert PRODUCTION_SETTINGS in file.read_text()
