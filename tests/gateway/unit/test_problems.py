@@ -151,10 +151,19 @@ def test_reason_for_a_refused_reload_is_only_in_the_detail(gateway: Gateway) -> 
     assert "Procfile:2" in gateway.observe()[0].detail
 
 
-@pytest.mark.parametrize("last_exit", ["signal TERM", "killed after 30 s without an answer"])
-def test_restart_by_the_operator_or_the_watchdog_is_no_crash(gateway: Gateway, last_exit: str) -> None:
-    gateway.web |= {"restarts": 1, "last_exit": last_exit}
+def test_restart_by_the_operator_is_no_crash(gateway: Gateway) -> None:
+    gateway.web |= {"restarts": 1, "last_exit": "signal TERM"}
     assert not gateway.run(5)
+
+
+def test_frozen_process_is_reported_until_its_replacement_has_run_for_a_while(gateway: Gateway) -> None:
+    last_exit = "killed after 30 s without an answer"
+    gateway.web |= {"state": "starting", "restarts": 1, "last_exit": last_exit}
+    assert gateway.run(20) == {
+        "ProcessFrozen": f"The process `web` was frozen ({last_exit}); after 1 restart, it is not running."
+    }
+    gateway.web["state"] = "running"
+    assert gateway.run(5) and not gateway.run(5)
 
 
 @pytest.mark.parametrize(("days", "names"), [(15, []), (3, ["Expiring"]), (-1, ["Expired"])])

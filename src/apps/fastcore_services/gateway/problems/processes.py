@@ -13,9 +13,10 @@ from fastcore_services.common.problems.wording import count, duration, quote
 from fastcore_services.gateway.problems.conditions import DATA_DIRECTORY_MISSING, PROCESS_DOWN, PROCESS_FROZEN
 
 TABLE_VARIABLE = "FASTCORE_UP_PROCESSES"
-STABLE_SECONDS = 8.0  # A process that has crashed counts as down until it has run for this long.
+STABLE_SECONDS = 8.0  # A process that has crashed or frozen is reported until it has run for this long.
 START_SECONDS = 35.0
 DELIBERATE_EXITS = ("exit status 0", "signal TERM", "signal INT")
+KILLED_BY_WATCHDOG = "without an answer"
 NOT_RESTARTED = "Correct its command, and send HUP to `fastcore up`."
 NOT_STARTED = "Read its output. Unless it is just slow to start, check that it listens on 127.0.0.1:$PORT."
 
@@ -50,16 +51,16 @@ class ProcessCheck(Check):
         self._processes: list[Process] = []
         self._restarts: dict[str, int] = {}
         self._unstable_at: dict[str, float] = {}
-        """When each process that has crashed was last seen restarted or not running."""
+        """When each process that has failed was last seen restarted or not running."""
 
     def sample(self, now: float) -> None:
         self._processes = self._read_table()
         for process in self._processes:
             name = process["name"]
-            has_crashed = self._has_restarted(process) and _is_crash(process["last_exit"])
+            has_failed = self._has_restarted(process) and _has_failed(process)
             self._restarts[name] = process["restarts"]
             is_still_down = name in self._unstable_at and process["state"] != "running"
-            if has_crashed or is_still_down or process["state"] in ("restarting", "exited"):
+            if has_failed or is_still_down or process["state"] in ("restarting", "exited"):
                 self._unstable_at[name] = now
             elif name in self._unstable_at and not _is_unstable(process, now - self._unstable_at[name]):
                 del self._unstable_at[name]
@@ -76,6 +77,9 @@ class ProcessCheck(Check):
             described = f"The process {quote(name)}"  # Its command may contain a secret.
             if process["state"] == "not responding":
                 yield PROCESS_FROZEN.observed(f"{described} is frozen: it is running, but answers no request.", name)
+            elif name in self._unstable_at and _was_frozen(process):
+                # Requests still fail while the replacement starts, and that symptom must not displace its cause.
+                yield PROCESS_FROZEN.observed(f"{described} {_describe_exit(process)}.", name)
             elif name in self._unstable_at:
                 advice = NOT_RESTARTED if process["state"] == "exited" else ""
                 yield PROCESS_DOWN.observed(f"{described} {_describe_exit(process)}.", name, advice)
@@ -94,18 +98,31 @@ def _starting_seconds(process: Process) -> float:
     return float(time.time() - process["started_at"])
 
 
-def _is_crash(last_exit: str | None) -> bool:
-    """Return whether a process has failed by itself. One that the watchdog has killed was reported as frozen."""
-    if last_exit is None or last_exit in DELIBERATE_EXITS:
-        return False
-    return last_exit.startswith(("exit status", "signal"))
+def _has_crashed(process: Process) -> bool:
+    """Return whether a process last ended by itself, as opposed to being stopped by the operator or the supervisor."""
+    last_exit: str = process["last_exit"] or ""
+    return last_exit.startswith(("exit status", "signal")) and last_exit not in DELIBERATE_EXITS
+
+
+def _was_frozen(process: Process) -> bool:
+    last_exit: str = process["last_exit"] or ""
+    return last_exit.endswith(KILLED_BY_WATCHDOG)
+
+
+def _has_failed(process: Process) -> bool:
+    return _has_crashed(process) or _was_frozen(process)
 
 
 def _is_unstable(process: Process, running_seconds: float) -> bool:
-    return _is_crash(process["last_exit"]) and running_seconds < STABLE_SECONDS
+    return _has_failed(process) and running_seconds < STABLE_SECONDS
 
 
 def _describe_exit(process: Process) -> str:
-    verb = "has crashed" if _is_crash(process["last_exit"]) else "has stopped"
+    if _has_crashed(process):
+        verb = "has crashed"
+    elif _was_frozen(process):
+        verb = "was frozen"
+    else:
+        verb = "has stopped"
     state = "it is running again" if process["state"] == "running" else "it is not running"
     return f"{verb} ({process['last_exit']}); after {count(process['restarts'], 'restart')}, {state}"
