@@ -1,9 +1,12 @@
 """After a backup and a restore, `fastcore up` serves what was acknowledged, with the same credentials."""
 
 import base64
+import contextlib
 import itertools
 import json
 import shutil
+import socket
+import ssl
 import subprocess
 import sys
 import threading
@@ -17,6 +20,9 @@ import pytest
 import redis
 
 from fastcore_client import App
+from tests.gateway.support.pebble import Pebble
+from tests.support.ports import free_ports
+from tests.support.postgres_server import PostgresServer
 from tests.support.up_command import Up
 from tests.support.waiting import SECONDS, eventually
 
@@ -128,5 +134,39 @@ def test_restored_up_serves_what_was_acknowledged_before_a_backup_under_load_or_
             assert "nightly" in admin(up, "tasks", "/schedules")[1]
             eventually(lambda: up.curl(f"curl {up.front}/", "--oauth2-bearer", api_key)[0] == 200)  # noqa: B023
             restored.close()
+        finally:
+            up.stop()
+
+
+def test_backup_names_the_stores_in_postgresql_and_restores_the_acme_certificate(tmp_path: Path) -> None:
+    (port,) = free_ports(1)
+
+    def served_certificate() -> bytes | None:
+        with contextlib.suppress(ssl.SSLCertVerificationError):
+            connection = socket.create_connection(("127.0.0.1", port), SECONDS)
+            with pebble.client.wrap_socket(connection, server_hostname="shop.test") as client:
+                return client.getpeercert(binary_form=True)
+        return None
+
+    with contextlib.closing(PostgresServer()) as postgres, contextlib.closing(Pebble(tmp_path)) as pebble:
+        store = f"postgresql://tester@127.0.0.1:{postgres.port}/postgres"
+        tls = {"listen": f"127.0.0.1:{port}", "acme": pebble.settings(tmp_path / "var/acme", "shop.test")}
+        variables = {"FASTCORE_TASKS_STORE": store, "FASTCORE_GATEWAY_STORE": store}
+        variables["FASTCORE_GATEWAY_TLS"] = json.dumps(tls)
+        up = Up(tmp_path, f"--listen=127.0.0.1:{pebble.http_port}", **variables)
+        try:
+            certificate = eventually(served_certificate, "the certificate", 3 * SECONDS)
+            held, _, omitted = fastcore(tmp_path, "backup", "saved").partition("It does NOT hold:")
+        finally:
+            up.stop()
+        assert "ACME" in held
+        assert "jobs and schedules, in PostgreSQL" in omitted
+        assert "the gateway's store, in PostgreSQL" in omitted
+
+        shutil.rmtree(tmp_path / "var")
+        fastcore(tmp_path, "restore", "saved")
+        up = Up(tmp_path, **variables)
+        try:
+            assert served_certificate() == certificate
         finally:
             up.stop()
