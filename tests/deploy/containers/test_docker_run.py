@@ -5,8 +5,11 @@ import os
 import re
 import secrets
 import shlex
+import stat
+import subprocess
 import sys
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 import redis
@@ -22,7 +25,8 @@ from tests.support.processes import ROOT
 from tests.support.waiting import eventually
 
 GUIDE = (ROOT / "docs/deployment/container.md").read_text()
-UP, KV = (shlex.split(line) for line in re.findall(r"^docker run (.*)", GUIDE.replace("\\\n", ""), re.MULTILINE))
+UP, _, KV = (shlex.split(line) for line in re.findall(r"^docker run (.*)", GUIDE.replace("\\\n", ""), re.MULTILINE))
+BACKUP, RESTORE = (block for block in re.findall(r"```sh\n(.*?)```", GUIDE, re.DOTALL) if "monday.tar" in block)
 SITE = "http://127.0.0.1:8080"
 """The printed variables are right only with the guide's own ports, so these cannot be free ones."""
 START_SECONDS = 120
@@ -40,7 +44,7 @@ def name() -> Iterator[str]:
 
 def start(command: list[str], images: Images, name: str, **options: object) -> None:
     """Run a command of the guide in the background, with the image under test and the test's own names."""
-    words = list(command)
+    words = [word for word in command if word != "--rm"]  # A test reads the exit status and the log.
     if "--name" in words:
         position = words.index("--name")
         del words[position : position + 2]
@@ -105,6 +109,29 @@ def test_application_on_the_host_uses_all_services_with_variables_that_outlive_t
         eventually(lambda: order_state(SITE, 1) == "shipped", "the stored order")
         place_order(SITE, 2)
         eventually(lambda: order_state(SITE, 2) == "shipped", "the job", START_SECONDS)
+
+
+def test_restored_volume_has_the_keys_and_the_credentials(images: Images, name: str, tmp_path: Path) -> None:
+    def run_script(script: str) -> None:
+        script = script.replace("exec fastcore", f"exec {name}")
+        script = script.replace("restored:", f"{name}:")
+        script = script.replace("sh fastcore", f"sh {images.servers}")
+        subprocess.run(["sh", "-c", script.replace("docker", engine.program())], cwd=tmp_path, check=True)
+
+    start(UP, images, name)
+    variables = read_variables(name)
+    with redis.Redis.from_url(variables["FASTCORE_KV_URL"]) as client:
+        client.set("order", "shipped")
+    run_script(BACKUP)
+    assert stat.S_IMODE((tmp_path / "monday.tar").stat().st_mode) == 0o600
+    engine.run("rm", "--force", name)
+    engine.run("volume", "rm", name)
+
+    run_script(RESTORE)
+    start(UP, images, name)
+    assert read_variables(name) == variables
+    with redis.Redis.from_url(variables["FASTCORE_KV_URL"]) as client:
+        assert client.get("order") == b"shipped"
 
 
 def test_password_that_the_user_has_chosen_is_not_printed(images: Images, name: str) -> None:
