@@ -25,7 +25,7 @@ SIGNALS = (*STOP_SIGNALS, signal.SIGUSR1, signal.SIGCHLD)
 POLL_SECONDS = 0.05
 # The delay before a restart doubles with each crash. It is reset once the child has run for the maximum delay.
 RESTART_SECONDS_MIN = 0.25
-RESTART_SECONDS_MAX = 30.0
+RESTART_SECONDS_MAX = 10.0
 DRAIN_POLL_SECONDS = 1.0
 DRAINS_MAX = 3  # Of one child. Frequent reloads must not fill the memory with previous executions.
 
