@@ -304,17 +304,17 @@ def test_failures_that_arrive_at_random_once_a_minute_count_without_interruption
     assert all(verdicts[verdicts.index(True) :])
 
 
-@pytest.mark.parametrize("gap", [10, 20, 30])
+@pytest.mark.parametrize("gap", [10, 20, 30, 45, 90])
 def test_page_that_fails_among_many_that_work_counts_without_interruption(gap: int) -> None:
     """Each gateway of a fleet sees only some of its requests."""
     outcomes = Outcomes()
     times = []
-    for now in range(0, 900, 5):
-        outcomes.record(now, {"route": Totals(now, min(now, 600) // gap)})
+    for now in range(0, 1200, 5):
+        outcomes.record(now, {"route": Totals(now * 30 // max(gap, 30), min(now, 600) // gap)})
         if any(outcomes.failing(0.02)):
             times.append(now)
     assert times == list(range(3 * gap, times[-1] + 5, 5))
-    assert 600 <= times[-1] < 600 + 4 * gap
+    assert 600 - gap <= times[-1] < 600 + 4 * gap
 
 
 def test_outage_stops_counting_soon_although_rare_failures_go_on() -> None:

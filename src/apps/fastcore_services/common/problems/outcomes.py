@@ -20,7 +20,6 @@ PERSISTENT_INTERVALS = 3
 GOOD_INTERVALS_MIN = 2
 GOOD_INTERVALS_MAX = 24
 GOOD_INTERVALS_FACTOR = 4
-GOOD_INTERVALS_AFTER_ONE_FAILURE = 6
 GOOD_SECONDS_MIN = 22.0
 SILENCE_SECONDS_MIN = 30.0
 SILENCE_FACTOR = 10
@@ -133,7 +132,7 @@ def _has_recovered(recent: deque[Interval]) -> bool:
         return False
     failed = _count_failed(recent)
     if failed == 1:
-        return good >= GOOD_INTERVALS_AFTER_ONE_FAILURE
+        return good >= GOOD_INTERVALS_MAX
     usually_good = (len(recent) - good - failed) / (failed - 1)
     return good >= min(GOOD_INTERVALS_MIN + GOOD_INTERVALS_FACTOR * usually_good, GOOD_INTERVALS_MAX)
 
