@@ -380,14 +380,18 @@ def test_invalid_procfile_is_rejected_with_its_line(
     assert message in capsys.readouterr().err
 
 
-@pytest.mark.parametrize("directory", ["current", "current/backend"])
+@pytest.mark.parametrize(
+    ("directory", "shell_directory"),
+    [("live", "live"), ("live/backend", "live/backend"), ("current", "/"), ("current/backend", "/")],
+    ids=["shell", "shell below", "process manager", "process manager below"],
+)
 def test_production_does_not_start_in_a_release_that_a_link_names(
-    directory: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    directory: str, shell_directory: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    Path("release/backend").mkdir(parents=True)
-    Path("current").symlink_to("release")
+    Path("releases/1/backend").mkdir(parents=True)
+    Path(Path(directory).parts[0]).symlink_to("releases/1")
+    monkeypatch.setenv("PWD", str(Path(shell_directory).absolute()))
     monkeypatch.chdir(directory)
-    monkeypatch.setenv("PWD", str(tmp_path / directory))
     assert main(["up", "--production", "--", "true"]) == 2
     assert "would leave the services and their data behind" in capsys.readouterr().err
     assert not Path("var").exists()

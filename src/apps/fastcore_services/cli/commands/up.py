@@ -15,6 +15,7 @@ from fastcore_services.cli.commands.common import add_service_flags, command, re
 from fastcore_services.cli.settings_errors import translate_settings_errors
 from fastcore_services.cli.up.files import Files
 from fastcore_services.cli.up.procfile import read_dotenv, service_settings
+from fastcore_services.cli.up.release_directory import refuse_release_directory
 from fastcore_services.cli.up.removed_flags import add_removed_flags, reject_removed_flags
 from fastcore_services.cli.up.services import LOADERS, TLS_UNSUPPORTED
 from fastcore_services.cli.up.stack import Stack
@@ -94,7 +95,7 @@ def run(arguments: argparse.Namespace) -> int:
     """Start and supervise all services, and return the exit status."""
     reject_removed_flags(arguments)
     if arguments.production:
-        _refuse_release_directory()
+        refuse_release_directory()
     procfile = _choose_procfile(arguments)
     if procfile:
         os.environ.update(service_settings(read_dotenv(), arguments.without))
@@ -116,18 +117,6 @@ def run(arguments: argparse.Namespace) -> int:
         with files.lock() as lock:
             files.refuse_unfinished_restore()
             return stack.run(lock.fileno())
-
-
-def _refuse_release_directory() -> None:
-    """Raise CommandError if the shell has reached the working directory through a link, which a deploy may change."""
-    named = Path(os.environ.get("PWD", ""))
-    if named.is_absolute() and named != Path.cwd() and named.resolve() == Path.cwd():
-        raise CommandError(
-            f"{named} leads through a symbolic link, and a deploy that changes it would leave the services and their "
-            f"data behind in {Path.cwd()}. Start in a directory that stays, with commands such as "
-            "`web: cd current && gunicorn ...` in its Procfile. If the link never changes, run `cd -P .` first",
-            USAGE,
-        )
 
 
 def _choose_procfile(arguments: argparse.Namespace) -> str | None:
