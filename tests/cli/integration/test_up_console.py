@@ -57,6 +57,7 @@ def test_landing_page_shows_a_crashed_application_if_the_gateway_is_the_only_ser
     row = {"name": "web", "role": "application", "state": "restarting", "address": "127.0.0.1:1", "restarts": 3}
     table = tmp_path / "processes.json"
     file = tmp_path / "gateway.yaml"
+    (tmp_path / "up.lock").touch()
     table.write_text(json.dumps({"processes": [row | {"last_exit": "signal KILL", "started_at": 0}]}))
     routes = "upstreams: {app: {targets: ['127.0.0.1:1']}}\nroutes: [{path: /, upstream: app}]\n"
     file.write_text(f"listen: ['127.0.0.1:{port}']\ncontrol: '127.0.0.1:{control}'\nworkers: 1\n{routes}")

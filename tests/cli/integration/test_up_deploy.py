@@ -147,10 +147,11 @@ def test_services_get_their_settings_from_dotenv_and_a_change_needs_a_restart(tm
         assert refused_reload(up).startswith("changing FASTCORE_GATEWAY_PROBLEMS_WEBHOOK in .env needs a restart")
 
 
-def test_deleted_data_directory_is_a_problem(tmp_path: Path) -> None:
+def test_emptied_data_directory_is_a_problem(tmp_path: Path) -> None:
     write_version(tmp_path, "first")
     with production(tmp_path, "web: gunicorn main:wsgi\n", NO_SERVICES) as up:
         shutil.rmtree(tmp_path / "var")
+        (tmp_path / "var").mkdir()
         eventually(lambda: any("problem DataDirectoryMissing opened" in line for line in up.lines))
 
 

@@ -13,6 +13,7 @@ from fastcore_services.common.problems.wording import count, duration, quote
 from fastcore_services.gateway.problems.conditions import DATA_DIRECTORY_MISSING, PROCESS_DOWN, PROCESS_FROZEN
 
 TABLE_VARIABLE = "FASTCORE_UP_PROCESSES"
+LOCK_NAME = "up.lock"  # Unlike the table beside it, this file is never written again.
 STABLE_SECONDS = 8.0  # A process that has crashed or frozen is reported until it has run for this long.
 START_SECONDS = 35.0
 DELIBERATE_EXITS = ("exit status 0", "signal TERM", "signal INT")
@@ -37,9 +38,11 @@ def supervised_processes() -> list[Process]:
 def observe_data_directory() -> Iterator[Observation]:
     """Observe whether the directory of `fastcore up` is gone. The services would keep writing to their open files."""
     table = os.environ.get(TABLE_VARIABLE)
-    if table and not Path(table).parent.exists():
+    if table and not Path(table).with_name(LOCK_NAME).exists():
         directory = quote(str(Path(table).parent))
-        summary = f"The data directory {directory} has been deleted or moved, so a restart would lose all data."
+        summary = (
+            f"The data directory {directory} has been emptied or moved, so a restart would lose all data."
+        )
         yield DATA_DIRECTORY_MISSING.observed(summary)
 
 
