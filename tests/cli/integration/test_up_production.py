@@ -241,11 +241,28 @@ def test_server_on_all_interfaces_is_killed_and_gets_no_request(tmp_path: Path) 
         eventually(lambda: fetch(up, "/client")[0] == 200)
 
 
-def test_gunicorn_that_a_variable_binds_to_all_interfaces_is_killed(tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    "command",
+    [
+        "gunicorn main:app -b 127.0.0.1:$PORT -b 0.0.0.0:{port}",
+        'GUNICORN_CMD_ARGS="$GUNICORN_CMD_ARGS -Rb 0.0.0.0:{port}" gunicorn main:app',
+    ],
+    ids=["flag", "variable"],
+)
+def test_server_with_a_second_port_on_all_interfaces_is_killed(tmp_path: Path, command: str) -> None:
+    (port,) = free_ports(1)
     (tmp_path / "main.py").write_text("import flask\napp = flask.Flask('site')")
-    (tmp_path / ".env").write_text(f"GUNICORN_CMD_ARGS='--threads 2 --bind=0.0.0.0:{free_ports(1)[0]}'\n")
-    with production(tmp_path, "web: gunicorn main:app\n", NO_SERVICES) as up:
-        assert "clients can bypass the gateway" in wait_for_state(up, "exited")["last_exit"]
+    with production(tmp_path, f"web: {command.format(port=port)}\n", NO_SERVICES) as up:
+        assert f"0.0.0.0:{port}, where clients can bypass the gateway" in wait_for_state(up, "exited")["last_exit"]
+
+
+def test_application_may_export_its_metrics_on_all_interfaces(tmp_path: Path) -> None:
+    (port,) = free_ports(1)
+    exporter = f"import prometheus_client\nprometheus_client.start_http_server({port})\n"
+    (tmp_path / "main.py").write_text(exporter + FASTAPI)
+    with production(tmp_path, "web: uvicorn main:app\n", NO_SERVICES) as up:
+        assert row(up)["state"] == "running"
+        eventually(lambda: fetch(up, "/client")[0] == 200)
 
 
 def test_django_project_runs_and_closing_the_terminal_stops_everything(tmp_path: Path) -> None:

@@ -21,7 +21,6 @@ from fastcore_services.common.process.helper_process import helper_command
 EXIT_SECONDS = 10.0  # How long a process may take to exit after its own grace period.
 GRACE_OPTION = re.compile(r"--(?:grace|graceful-timeout|timeout-graceful-shutdown)[= ]+(\S+)")
 """The options with which a task worker, gunicorn and uvicorn are given time to stop."""
-BIND_OPTION = re.compile(r"(?:^|\s)['\"]?(?:-b|--bin?d?\b)")  # argparse accepts abbreviations.
 SHELL_OPERATOR = re.compile(r"[;&|()`]")
 DEMO_WORKER = "fastcore_services.demo.tasks:app"
 
@@ -93,10 +92,7 @@ class Application:
 
         uvicorn and Granian ignore PORT, and gunicorn would open it on all interfaces.
         """
-        gunicorn_options = self._user_variable("GUNICORN_CMD_ARGS")
-        # gunicorn would open both addresses, and the user's would escape the check for other interfaces.
-        if not BIND_OPTION.search(gunicorn_options):
-            gunicorn_options = f"--bind={address} {gunicorn_options}"
+        gunicorn_options = f"--bind={address} {self._user_variable('GUNICORN_CMD_ARGS')}"
         return {
             "GUNICORN_CMD_ARGS": gunicorn_options.strip(),
             "UVICORN_PORT": str(address.port),

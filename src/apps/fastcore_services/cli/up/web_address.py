@@ -34,13 +34,18 @@ class WebAddress:
         self.exposed: Address | None = None
         """The address at which other machines can reach the chosen port, if there is one."""
 
+    @property
+    def is_settled(self) -> bool:
+        """Whether the search for a better port than that of `found` has ended."""
+        return self._is_fixed or time.monotonic() > self._settled_at
+
     def update(self, group: int) -> bool:
         """Update `found` for the process group `group`, and return whether it is listening there."""
         if self._is_fixed:
             return True
         with contextlib.suppress(OSError):
             # Once the choice is settled, it is enough that the chosen socket is still open.
-            if time.monotonic() > self._settled_at and os.readlink(self._link) == self._target:  # noqa: PTH115
+            if self.is_settled and os.readlink(self._link) == self._target:  # noqa: PTH115
                 return True
         all_listeners = list(tcp_table.listening())
         link_by_socket = dict(open_files(group))

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from fastcore_client._shared.units import Address
 from fastcore_services.cli.process_table import State
 from fastcore_services.cli.up.busy_gunicorn import BusyGunicorn
+from fastcore_services.cli.up.second_port import find_second_port
 from fastcore_services.cli.up.watchdog import Watchdog
 from fastcore_services.cli.up.web_address import WebAddress
 
@@ -25,6 +26,10 @@ class WebServer:
     ):
         self.process = process
         self.state: State = "starting"
+        self.address = offered if is_fixed else None
+        """Where the server listens, or has listened last."""
+        self.exposed: Address | None = None
+        """An address at which other machines can reach the server, if there is one."""
         self.silent_seconds = 0.0
         """How long the server has not answered. This is 0 while it starts, which may take any time, or is busy."""
         self._offered = offered
@@ -33,16 +38,6 @@ class WebServer:
         self._finder = WebAddress(offered, is_fixed=is_fixed)
         self._watchdog: Watchdog | None = None
         self._busy_gunicorn: BusyGunicorn | None = None
-
-    @property
-    def address(self) -> Address | None:
-        """Where the server listens, or has listened last."""
-        return self._finder.found
-
-    @property
-    def exposed(self) -> Address | None:
-        """The address at which other machines can reach the server, if there is one."""
-        return self._finder.exposed
 
     @property
     def has_fixed_port(self) -> bool:
@@ -56,6 +51,10 @@ class WebServer:
     def update(self) -> None:
         """Update the attributes, without waiting for the server."""
         is_listening = self._finder.update(self.process.pid)
+        if self._may_be_another_server():
+            return
+        self.address = self._finder.found
+        self.exposed = self.exposed or self._finder.exposed
         if self.address is not None and (self._watchdog is None or self._watchdog.address != self.address):
             self.close()
             self._watchdog = Watchdog(self.address, self._count_responses)
@@ -66,6 +65,8 @@ class WebServer:
             self.state = "starting"
             self.silent_seconds = 0
             return
+        if self.state == "starting" and not self._is_fixed:
+            self.exposed = self.exposed or find_second_port(self.process.pid, self._watchdog.address)
         if silent_seconds < SILENT_SECONDS:
             self._busy_gunicorn = None
         elif self._is_busy(self._watchdog.address):
@@ -77,6 +78,13 @@ class WebServer:
             self.state = "not responding"
         else:
             self.state = "running"
+
+    def _may_be_another_server(self) -> bool:
+        """Return whether the only port so far is unexpected. An import may start a metrics exporter or a debugger."""
+        found = self._finder.found
+        if found is None or self._finder.is_settled:
+            return False
+        return str(found.port) not in str(self.process.args)
 
     def _is_busy(self, address: Address) -> bool:
         if self._busy_gunicorn is None:
