@@ -1,6 +1,7 @@
 """`backup` and `restore` bring everything that a Compose project had acknowledged back, and touch nothing else."""
 
 import json
+import re
 import shutil
 import stat
 from pathlib import Path
@@ -18,6 +19,11 @@ SHIPPING_SECONDS = 120
 
 def database_user(deployment: Deployment) -> str:
     return "fastcore" if "postgres" in deployment.services else "shop"
+
+
+def query(deployment: Deployment, database: str, statement: str) -> str:
+    command = "psql", "-U", database_user(deployment), "--no-align", "--tuples-only", "-c", statement, database
+    return deployment.execute("postgres", *command).stdout.strip()
 
 
 def add_own_database(deployment: Deployment) -> None:
@@ -62,6 +68,7 @@ def test_restore_has_the_keys_the_waiting_jobs_and_the_consumers(deployment: Dep
     (damaged / "kv.tar").write_bytes((backup / "kv.tar").read_bytes()[:1000])
     assert "is damaged" in deployment.run_script("restore", "--replace", damaged).stderr
     place_order(site, LATE)
+    query(deployment, database_user(deployment), "create table public.payments as select 42")
 
     # Neither a stopped project's backup nor a restore over its data may seem to succeed.
     deployment.compose("down")
@@ -75,7 +82,10 @@ def test_restore_has_the_keys_the_waiting_jobs_and_the_consumers(deployment: Dep
     eventually(lambda: all(order_state(site, number) == "shipped" for number in everything), "jobs", SHIPPING_SECONDS)
     assert order_state(site, LATE) == "unknown"
     customers.check()
-    deployment.execute("postgres", "psql", "-U", database_user(deployment), "-c", "select 1", "own")
+    assert query(deployment, "own", "select 1") == "1"
+    # The application's tables share the database of the jobs if it enqueues in its own transactions.
+    kept = re.search(r"fastcore_replaced_\w+", restored.stdout)
+    assert query(deployment, kept[0] if kept else database_user(deployment), "table public.payments") == "42"
 
     deployment.destroy()
     restored = deployment.run_script("restore", backup)
