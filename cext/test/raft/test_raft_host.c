@@ -56,11 +56,12 @@ static void new_member_catches_up_from_snapshot(void)
     four.all[four.len++] = (fc_raft_member){4, FC_RAFT_VOTER};
     fc_raft_group *g = nodes[leader_of(1)].owners[1].g;
     reject_snapshots = true;
+    uint64_t changed_at = fc_monotonic_ns();
     CHECK(fc_raft_group_change(g, &four) == 0);
     CHECK(fc_raft_group_status_of(g).changing);
-    AWAIT(nodes[4].owners[1].snapshots_begun == 2); /* A rejected snapshot is offered again after a delay. */
-    run_for(50);
-    CHECK(nodes[4].owners[1].snapshots_begun == 2);
+    /* A rejected snapshot is offered again after an election timeout. A slow machine only adds to that. */
+    AWAIT(nodes[4].owners[1].snapshots_begun >= 3);
+    CHECK(fc_monotonic_ns() - changed_at >= host_options.election_ms * FC_NS_PER_MS);
     reject_snapshots = false;
     AWAIT(have_all(1, 500));
     CHECK(nodes[4].owners[1].snapshots_installed == 1);
