@@ -380,18 +380,22 @@ def test_invalid_procfile_is_rejected_with_its_line(
     assert message in capsys.readouterr().err
 
 
+@pytest.mark.parametrize("below", ["", "backend"])
 @pytest.mark.parametrize(
-    ("directory", "shell_directory"),
-    [("live", "live"), ("live/backend", "live/backend"), ("current", "/"), ("current/backend", "/")],
-    ids=["shell", "shell below", "process manager", "process manager below"],
+    ("link", "release", "is_shell"), [("live", "v1", True), ("current", "v1", False), ("live", "releases/1", False)]
 )
 def test_production_does_not_start_in_a_release_that_a_link_names(
-    directory: str, shell_directory: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    link: str,
+    release: str,
+    is_shell: bool,
+    below: str,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
 ) -> None:
-    Path("releases/1/backend").mkdir(parents=True)
-    Path(Path(directory).parts[0]).symlink_to("releases/1")
-    monkeypatch.setenv("PWD", str(Path(shell_directory).absolute()))
-    monkeypatch.chdir(directory)
+    Path(release, "backend").mkdir(parents=True)
+    Path(link).symlink_to(release)
+    monkeypatch.setenv("PWD", str(Path(link, below).absolute()) if is_shell else "/")
+    monkeypatch.chdir(Path(link, below))
     assert main(["up", "--production", "--", "true"]) == 2
     assert "would leave the services and their data behind" in capsys.readouterr().err
     assert not Path("var").exists()

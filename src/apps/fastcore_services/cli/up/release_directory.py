@@ -6,7 +6,9 @@ from pathlib import Path
 
 from fastcore_client._shared.exits import USAGE, CommandError
 
-LINK_NAME = "current"  # This is the name in Capistrano, and in the tools that follow it.
+# These are the names in Capistrano, and in the tools that follow it.
+LINK_NAME = "current"
+RELEASES_NAME = "releases"
 
 
 def refuse_release_directory() -> None:
@@ -14,7 +16,7 @@ def refuse_release_directory() -> None:
     directory = Path.cwd()
     if link := _find_release_link(directory):
         raise CommandError(_explain(link, directory), USAGE)
-    # A link with another name shows only in a shell's PWD. A process manager, such as systemd, does not set that.
+    # Any other link shows only in a shell's PWD. A process manager, such as systemd, does not set that.
     named = Path(os.environ.get("PWD", ""))
     if named.is_absolute() and named != directory and named.resolve() == directory:
         raise CommandError(f"{_explain(named, directory)}. If the link never changes, run `cd -P .` first", USAGE)
@@ -23,10 +25,12 @@ def refuse_release_directory() -> None:
 def _find_release_link(directory: Path) -> Path | None:
     """Return the link in a parent of `directory` that names it, or a release that contains it, as the current one."""
     for parent in directory.parents:
-        link = parent / LINK_NAME
+        releases = parent / RELEASES_NAME
         with contextlib.suppress(OSError):
-            if link.is_symlink() and directory.is_relative_to(link.resolve()):
-                return link
+            links = parent.iterdir() if releases in directory.parents else [parent / LINK_NAME]
+            for link in links:
+                if link.is_symlink() and directory.is_relative_to(link.resolve()):
+                    return link
     return None
 
 
