@@ -249,20 +249,24 @@ def test_server_on_all_interfaces_is_killed_and_gets_no_request(tmp_path: Path) 
     ],
     ids=["flag", "variable"],
 )
-def test_server_with_a_second_port_on_all_interfaces_is_killed(tmp_path: Path, command: str) -> None:
+def test_server_with_a_second_port_on_all_interfaces_is_reported(tmp_path: Path, command: str) -> None:
     (port,) = free_ports(1)
     (tmp_path / "main.py").write_text("import flask\napp = flask.Flask('site')")
     with production(tmp_path, f"web: {command.format(port=port)}\n", NO_SERVICES) as up:
-        assert f"0.0.0.0:{port}, where clients can bypass the gateway" in wait_for_state(up, "exited")["last_exit"]
+        report = f"problem ProcessExposed opened: The process `web` also listens on 0.0.0.0:{port}"
+        eventually(lambda: any(report in line for line in up.lines))
 
 
-def test_application_may_export_its_metrics_on_all_interfaces(tmp_path: Path) -> None:
+@pytest.mark.parametrize("host", ["0.0.0.0", "127.0.0.1"])
+def test_exporter_that_listens_before_the_server_is_not_taken_for_it(tmp_path: Path, host: str) -> None:
     (port,) = free_ports(1)
-    exporter = f"import prometheus_client\nprometheus_client.start_http_server({port})\n"
-    (tmp_path / "main.py").write_text(exporter + FASTAPI)
+    exporter = f"import prometheus_client\nprometheus_client.start_http_server({port}, {host!r})\n"
+    slow_import = "import time\ntime.sleep(1)\n"
+    (tmp_path / "main.py").write_text(exporter + slow_import + FASTAPI)
     with production(tmp_path, "web: uvicorn main:app\n", NO_SERVICES) as up:
         assert row(up)["state"] == "running"
-        eventually(lambda: fetch(up, "/client")[0] == 200)
+        assert not any("fixed address" in line for line in up.lines)
+        assert eventually(lambda: fetch(up, "/missing")[0] == 404)
 
 
 def test_django_project_runs_and_closing_the_terminal_stops_everything(tmp_path: Path) -> None:

@@ -29,6 +29,8 @@ class Row(msgspec.Struct):
     state: State = "starting"
     pid: int | None = None
     address: str | None = None
+    second_address: str | None = None
+    """For the web process, another of its ports that other machines can reach."""
     started_at: float = 0
     """The Unix time of the latest start."""
     restarts: int = 0

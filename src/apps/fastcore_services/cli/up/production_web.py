@@ -131,7 +131,15 @@ class ProductionWeb(Web):
             self._supervisor.kill(child, f"killed after {FROZEN_SECONDS:g} s without an answer", restarts=True)
         else:
             self._report(server.state, server.address)
+            self._report_second_address(server.second_address)
         return _period(server, time.time() - child.row.started_at)
+
+    def _report_second_address(self, address: Address | None) -> None:
+        row = self.child.row
+        text = str(address) if address else None
+        if text != row.second_address:
+            row.second_address = text
+            self._supervisor.record(self.child, row.state)
 
     def _prepare_restart(self) -> None:
         """Keep the gateway and the next execution away from the port, which another program may take now."""

@@ -10,19 +10,21 @@ from fastcore_services.cli.readiness import through_loopback
 from fastcore_services.cli.up import tcp_table
 
 USUAL_PORTS = 8000, 5000, 3000
-SETTLE_SECONDS = 30.0  # An unusual port may be a debugger's, so the search goes on for this long.
+SETTLE_SECONDS = 30.0  # A port other than the offered one may be a debugger's, so the search goes on for this long.
 
 
 class WebAddress:
     """Chooses among the listening sockets of a process tree, which may include those of a debugger or a bundler.
 
     It prefers the port of `offered`, then the usual ports of development servers, and then the lowest. With
-    `is_fixed`, the user has chosen `offered`, which may belong to a container.
+    `is_fixed`, the user has chosen `offered`, which may belong to a container. With `takes_offer`, the server is known
+    to listen at `offered`, so any other port is that of a library.
     """
 
-    def __init__(self, offered: Address, *, is_fixed: bool = False):
+    def __init__(self, offered: Address, *, is_fixed: bool = False, takes_offer: bool = False):
         self._offered = offered
         self._is_fixed = is_fixed
+        self._takes_offer = takes_offer
         self._link = ""
         self._target = ""
         """The descriptor in /proc of the chosen socket, and what it points to."""
@@ -34,25 +36,20 @@ class WebAddress:
         self.exposed: Address | None = None
         """The address at which other machines can reach the chosen port, if there is one."""
 
-    @property
-    def is_settled(self) -> bool:
-        """Whether the search for a better port than that of `found` has ended."""
-        return self._is_fixed or time.monotonic() > self._settled_at
-
     def update(self, group: int) -> bool:
         """Update `found` for the process group `group`, and return whether it is listening there."""
         if self._is_fixed:
             return True
         with contextlib.suppress(OSError):
             # Once the choice is settled, it is enough that the chosen socket is still open.
-            if self.is_settled and os.readlink(self._link) == self._target:  # noqa: PTH115
+            if time.monotonic() > self._settled_at and os.readlink(self._link) == self._target:  # noqa: PTH115
                 return True
         all_listeners = list(tcp_table.listening())
         link_by_socket = dict(open_files(group))
         own_listeners = {
             address: name
             for address, name in all_listeners
-            if name in link_by_socket and address.port not in self._passed_over
+            if name in link_by_socket and self._is_candidate(address.port)
         }
         if own_listeners:
             best = min(own_listeners, key=self._rank)
@@ -63,11 +60,23 @@ class WebAddress:
             self._target = own_listeners[best]
             # The other ports stay open while the server reloads, and must not be chosen then.
             self._passed_over |= {address.port for address in own_listeners} - {best.port}
-            if best.port in (self._offered.port, *USUAL_PORTS):
-                self._settled_at = 0  # An expected port settles the choice at once.
+            if best.port == self._offered.port:
+                self._settled_at = 0  # No other port can be better.
         elif self.found and any(address.port == self.found.port for address, _ in all_listeners):
             self.found = None  # Another program has taken the port.
         return bool(own_listeners)
 
+    def _is_candidate(self, port: int) -> bool:
+        if self._takes_offer:
+            return port == self._offered.port
+        return port not in self._passed_over
+
     def _rank(self, address: Address) -> tuple[object, ...]:
         return address.port != self._offered.port, address.port not in USUAL_PORTS, address.port, ":" in address.host
+
+
+def find_public_address(group: int) -> Address | None:
+    """Return an address at which other machines can reach the process group `group`, if there is one."""
+    sockets = {name for name, _ in open_files(group)}
+    public = (address for address, name in tcp_table.listening() if name in sockets and not address.is_loopback)
+    return next(public, None)

@@ -1,16 +1,19 @@
 """Observes one execution of the web command in production."""
 
+import re
 import subprocess
 from collections.abc import Callable
 
 from fastcore_client._shared.units import Address
 from fastcore_services.cli.process_table import State
 from fastcore_services.cli.up.busy_gunicorn import BusyGunicorn
-from fastcore_services.cli.up.second_port import find_second_port
 from fastcore_services.cli.up.watchdog import Watchdog
-from fastcore_services.cli.up.web_address import WebAddress
+from fastcore_services.cli.up.web_address import WebAddress, find_public_address
 
 SILENT_SECONDS = 8.0  # The probe may have been sent up to one period after the server froze.
+PORT_VARIABLE = re.compile(r"\$\{?PORT\b")
+INFORMED_SERVER = re.compile(r"\b(?:gunicorn|uvicorn|granian)\b")  # A variable of its own tells it the offered port.
+ADDRESS_OPTION = re.compile(r"\s(?:-b|--bind|--port)|_PORT=")
 
 
 class WebServer:
@@ -26,18 +29,26 @@ class WebServer:
     ):
         self.process = process
         self.state: State = "starting"
-        self.address = offered if is_fixed else None
-        """Where the server listens, or has listened last."""
-        self.exposed: Address | None = None
-        """An address at which other machines can reach the server, if there is one."""
         self.silent_seconds = 0.0
         """How long the server has not answered. This is 0 while it starts, which may take any time, or is busy."""
+        self.second_address: Address | None = None
+        """Another port that other machines could reach when the server first answered. It may be an exporter's."""
         self._offered = offered
         self._is_fixed = is_fixed
         self._count_responses = count_responses
-        self._finder = WebAddress(offered, is_fixed=is_fixed)
+        self._finder = WebAddress(offered, is_fixed=is_fixed, takes_offer=_takes_offer(process))
         self._watchdog: Watchdog | None = None
         self._busy_gunicorn: BusyGunicorn | None = None
+
+    @property
+    def address(self) -> Address | None:
+        """Where the server listens, or has listened last."""
+        return self._finder.found
+
+    @property
+    def exposed(self) -> Address | None:
+        """The address at which other machines can reach the server, if there is one."""
+        return self._finder.exposed
 
     @property
     def has_fixed_port(self) -> bool:
@@ -51,10 +62,6 @@ class WebServer:
     def update(self) -> None:
         """Update the attributes, without waiting for the server."""
         is_listening = self._finder.update(self.process.pid)
-        if self._may_be_another_server():
-            return
-        self.address = self._finder.found
-        self.exposed = self.exposed or self._finder.exposed
         if self.address is not None and (self._watchdog is None or self._watchdog.address != self.address):
             self.close()
             self._watchdog = Watchdog(self.address, self._count_responses)
@@ -66,7 +73,7 @@ class WebServer:
             self.silent_seconds = 0
             return
         if self.state == "starting" and not self._is_fixed:
-            self.exposed = self.exposed or find_second_port(self.process.pid, self._watchdog.address)
+            self.second_address = find_public_address(self.process.pid)
         if silent_seconds < SILENT_SECONDS:
             self._busy_gunicorn = None
         elif self._is_busy(self._watchdog.address):
@@ -79,14 +86,16 @@ class WebServer:
         else:
             self.state = "running"
 
-    def _may_be_another_server(self) -> bool:
-        """Return whether the only port so far is unexpected. An import may start a metrics exporter or a debugger."""
-        found = self._finder.found
-        if found is None or self._finder.is_settled:
-            return False
-        return str(found.port) not in str(self.process.args)
-
     def _is_busy(self, address: Address) -> bool:
         if self._busy_gunicorn is None:
             self._busy_gunicorn = BusyGunicorn(self.process.pid, address.port)
         return self._busy_gunicorn.explains_silence()
+
+
+def _takes_offer(process: subprocess.Popen[bytes]) -> bool:
+    """Return whether the command shows that its server will listen on the offered port."""
+    assert isinstance(process.args, list | tuple)
+    command = " ".join(map(str, process.args))
+    if PORT_VARIABLE.search(command):
+        return True
+    return bool(INFORMED_SERVER.search(command)) and not ADDRESS_OPTION.search(command)

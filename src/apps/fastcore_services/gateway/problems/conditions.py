@@ -30,6 +30,13 @@ PROCESS_FROZEN = _add(
     after=5,
     is_local=True,
 )
+PROCESS_EXPOSED = _add(
+    "ProcessExposed",
+    WARNING,
+    Layer.PROCESS,
+    "Remove that address, or change it to 127.0.0.1. If it is meant to be public, add this to `problems.ignore`.",
+    is_local=True,
+)
 
 # --- Upstreams and routes ---
 

@@ -10,7 +10,12 @@ from typing import Any
 from fastcore_services.common.problems.checks import Check
 from fastcore_services.common.problems.conditions import RELOAD_REFUSED, Observation
 from fastcore_services.common.problems.wording import count, duration, quote
-from fastcore_services.gateway.problems.conditions import DATA_DIRECTORY_MISSING, PROCESS_DOWN, PROCESS_FROZEN
+from fastcore_services.gateway.problems.conditions import (
+    DATA_DIRECTORY_MISSING,
+    PROCESS_DOWN,
+    PROCESS_EXPOSED,
+    PROCESS_FROZEN,
+)
 
 TABLE_VARIABLE = "FASTCORE_UP_PROCESSES"
 LOCK_NAME = "up.lock"  # Unlike the table beside it, this file is never written again.
@@ -40,14 +45,12 @@ def observe_data_directory() -> Iterator[Observation]:
     table = os.environ.get(TABLE_VARIABLE)
     if table and not Path(table).with_name(LOCK_NAME).exists():
         directory = quote(str(Path(table).parent))
-        summary = (
-            f"The data directory {directory} has been emptied or moved, so a restart would lose all data."
-        )
+        summary = f"The data directory {directory} has been emptied or moved, so a restart would lose all data."
         yield DATA_DIRECTORY_MISSING.observed(summary)
 
 
 class ProcessCheck(Check):
-    """Observes the processes that are down or frozen, or whose reload has been refused."""
+    """Observes the processes that are down, frozen or exposed, or whose reload has been refused."""
 
     def __init__(self, read_table: Callable[[], list[Process]] = supervised_processes):
         self._read_table = read_table
@@ -89,6 +92,9 @@ class ProcessCheck(Check):
             elif (seconds := _starting_seconds(process)) >= START_SECONDS:
                 summary = f"{described} was started {duration(seconds)} ago, and still answers no request."
                 yield PROCESS_DOWN.observed(summary, name, NOT_STARTED)
+            if address := process.get("second_address"):
+                summary = f"{described} also listens on {address}, where clients can bypass the gateway."
+                yield PROCESS_EXPOSED.observed(summary, name)
             if error := process.get("reload_error"):
                 summary = f"The reload of {quote(name)} was refused, and the previous version keeps running."
                 yield RELOAD_REFUSED.observed(summary, name, detail=f"The reason: {error}")
