@@ -201,12 +201,12 @@ def test_redis_that_pauses(
     with traffic(gateway.port) as ours:
         eventually(lambda: ours.sent > 10)
         redis.freeze()
-        eventually(lambda: "Redis is unavailable for rate limits" in str(gateway.get("/readyz")[1]))
+        eventually(lambda: "Redis is unavailable for rate limits" in str(gateway.get("/conditions")[1]))
         eventually(
             lambda: any(value for name, value in gateway.metrics().items() if "redis" in name and "fail" in name)
         )
         redis.thaw()
-        eventually(lambda: "unavailable" not in str(gateway.get("/readyz")[1]))
+        eventually(lambda: "unavailable" not in str(gateway.get("/conditions")[1]))
     ours.add_row(report, "Redis pauses")
     assert ours.failed == 0 and "Redis" in gateway.log_text()
 
