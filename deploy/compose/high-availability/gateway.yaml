@@ -32,15 +32,13 @@ upstreams:
     connect_timeout: 1s
     health_check: {port: 8001, path: /readyz, interval: 2s}
 
-defaults: {compress: true}
-
 routes:
   # The real-time server's /api is only for backends, so it has no route.
   - {name: connection, path: /connection/, upstream: realtime}
   - {name: emulation, exact: /emulation, upstream: realtime}
   # A view that returns stream_response() hands its connection over to this route.
   - {name: stream, exact: /_fastcore/stream, internal: true, upstream: realtime}
-  - {name: app, path: /, upstream: app, rate_limits: [per_client], cache: true}
+  - {name: app, path: /, upstream: app, compress: true, rate_limits: [per_client], cache: true}
 
 console:
   - {service: gateway, name: "${OTHER_GATEWAY}", url: "http://${OTHER_GATEWAY}:8081"}

@@ -11,15 +11,13 @@ upstreams:
   app: {targets: ["app:9100"], resolve_interval: 2s}
   realtime: {targets: ["realtime:8000"], resolve_interval: 2s}
 
-defaults: {compress: true}
-
 routes:
   # The real-time server's /api is only for backends, so it has no route.
   - {name: connection, path: /connection/, upstream: realtime}
   - {name: emulation, exact: /emulation, upstream: realtime}
   # A view that returns stream_response() hands its connection over to this route.
   - {name: stream, exact: /_fastcore/stream, internal: true, upstream: realtime}
-  - {name: app, path: /, upstream: app}
+  - {name: app, path: /, upstream: app, compress: true}
 
 console:
   - {service: tasks, url: "http://tasks:7420"}

@@ -29,12 +29,10 @@ upstreams:
   app: {targets: ["app:8000"]}  # the Service of your application
   realtime: {targets: ["realtime:8000"]}
 
-defaults: {compress: true}
-
 routes:
   # The real-time server's /api is only for backends, so it has no route.
   - {name: connection, path: /connection/, upstream: realtime}
   - {name: emulation, exact: /emulation, upstream: realtime}
   # A view that returns stream_response() hands its connection over to this route.
   - {name: stream, exact: /_fastcore/stream, internal: true, upstream: realtime}
-  - {name: app, path: /, upstream: app}
+  - {name: app, path: /, upstream: app, compress: true}

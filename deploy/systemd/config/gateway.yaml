@@ -12,12 +12,10 @@ upstreams:
   app: {targets: ["127.0.0.1:9100"]}  # your application
   realtime: {targets: ["127.0.0.1:8000"]}
 
-defaults: {compress: true}
-
 routes:
   # The real-time server's /api is only for backends, so it has no route.
   - {name: connection, path: /connection/, upstream: realtime}
   - {name: emulation, exact: /emulation, upstream: realtime}
   # A view that returns stream_response() hands its connection over to this route.
   - {name: stream, exact: /_fastcore/stream, internal: true, upstream: realtime}
-  - {name: app, path: /, upstream: app}
+  - {name: app, path: /, upstream: app, compress: true}

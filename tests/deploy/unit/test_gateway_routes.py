@@ -4,7 +4,6 @@ from pathlib import Path
 
 import pytest
 
-from fastcore_services.cli.up.routes import PRODUCTION_SETTINGS
 from tests.support.processes import ROOT
 
 DEPLOY = ROOT / "deploy"
@@ -18,4 +17,4 @@ def test_gateway_has_the_internal_route_for_streams(file: Path) -> None:
 
 @pytest.mark.parametrize("file", FILES, ids=lambda file: str(file.parent.relative_to(DEPLOY)))
 def test_gateway_compresses_as_it_does_under_up_in_production(file: Path) -> None:
-    assert PRODUCTION_SETTINGS in file.read_text()
+    assert "upstream: app, compress: true" in file.read_text()
