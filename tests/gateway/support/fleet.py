@@ -124,7 +124,7 @@ def settle(*gateways: Gateway) -> None:
     """Wait until the gateways use Redis, and each has applied the purges of all."""
     for gateway in gateways * 2:
         eventually(lambda g=gateway: post_control(g, "/cache/purge", {"tag": "unused"})[0] == 200, "an exchange")
-        eventually(lambda g=gateway: g.get("/readyz") == (200, {"status": "ready"}), "Redis is available")
+        eventually(lambda g=gateway: "GatewayRedisUnavailable" not in str(g.get("/conditions")), "Redis is available")
 
 
 def check_sharing(one: Gateway, other: Gateway) -> None:
