@@ -332,7 +332,7 @@ def test_gateway_keeps_its_state_if_the_database_is_emptied_until_a_backup_is_re
     backup.write(old, saved, lambda written: None)
     old.run("DROP SCHEMA fastcore CASCADE")
     new.run("SELECT 1")  # This creates the tables again, as a new worker would.
-    eventually(lambda: "emptied or replaced" in str(gateway.get("/readyz")), "the reason")
+    eventually(lambda: "emptied or replaced" in str(gateway.get("/conditions")), "the reason")
     assert (status_with(gateway, None), status_with(gateway, key)) == (401, 200)
     assert call(gateway, "POST", "/consumers", {"name": "new", "plan": "free"})[0] == 503
     backup.restore(new, saved, lambda restored, total: None)

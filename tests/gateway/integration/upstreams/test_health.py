@@ -247,8 +247,8 @@ def test_trial_request_of_a_half_open_breaker_is_retried_if_the_target_closes_th
     (target,) = targets(1)
     more = "retries: {attempts: 1}\n    breaker: {failures: 1, open: 300ms}"
     gateway = start_gateway(settings([target], more))
-    target.status = "500 No"
-    assert send_requests(gateway, 1) == [500]
+    target.status = "503 No"  # After a 500, the connection would not return to the pool.
+    assert send_requests(gateway, 1) == [503]
     target.status = "200 OK"
     target.stale = True
     eventually(lambda: gateway.get("/upstreams")[1][0]["breaker"] == "half_open")

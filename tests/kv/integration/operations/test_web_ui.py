@@ -138,8 +138,7 @@ def test_node_can_be_drained_and_resumed_from_the_ui(browser: Browser, cluster: 
     press(browser, "Drain…", "tr[data-key='3']")
     browser.wait_for("It serves until then")
     press(browser, "Drain", "dialog")
-    browser.wait_for("drained")
-    browser.wait_for("Node 3 has been drained.")
+    browser.wait_for("Node 3 drained")
     assert cluster.nodes[2].get("/status")["groups"] == 6
     press(browser, "Resume", "tr[data-key='3']")
     eventually(lambda: cluster.nodes[3].get("/status")["groups"], "node 3 to receive replicas")
@@ -178,10 +177,10 @@ def test_ui_escapes_client_input_and_can_disconnect_a_client(browser: Browser, c
 def test_down_node_can_be_marked_as_failed_from_the_ui(browser: Browser, cluster: KvCluster) -> None:
     navigate(browser, "overview")
     cluster.nodes[3].kill()
-    browser.wait_for("Node 3 is down.")
+    browser.wait_for("Node 3 down")
     browser.click("Mark as failed…", "tr[data-key='3']")
     browser.click("Mark as failed", "dialog")
-    browser.wait_for("Node 3 has been marked as failed.")
+    browser.wait_for("Node 3 failed")
 
 
 @pytest.mark.full
@@ -242,7 +241,7 @@ def test_replicated_ui_shows_roles_and_removes_a_node_that_is_down(tmp_path: Pat
             eventually(lambda: all(group["leader"] for group in cluster.nodes[1].get("/cluster")["groups"]), "leaders")
             press(browser, f"{action}…", "tr[data-key='3']")
             press(browser, action, "dialog")
-        browser.wait_for("With 2 node(s)")
+        eventually(lambda: not browser.sees("Node 3"), "the node's row has gone")
         eventually(lambda: len(cluster.nodes[1].get("/cluster")["nodes"]) == 2, "the node has been removed")
         assert browser.errors == []
     finally:

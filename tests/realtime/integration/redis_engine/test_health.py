@@ -51,7 +51,7 @@ def test_outage_degrades_readiness_then_fails_it_and_does_not_affect_liveness(tm
         wait_for_condition(server, f"Redis at 127.0.0.1:{redis.port}")
         redis.start()
         eventually(lambda: server.readiness() == (200, {"status": "ready"}), "ready")
-        assert [worker["backbone"] for worker in server.get("/status")["workers"]] == ["up"]
+        eventually(lambda: [worker["backbone"] for worker in server.get("/status")["workers"]] == ["up"], "the status")
 
 
 def test_worker_that_only_listens_notices_that_its_primary_has_been_demoted(tmp_path: Path) -> None:
