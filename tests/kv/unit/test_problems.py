@@ -1,11 +1,14 @@
 """The problems that a node and `fastcore kv status` report, and their order."""
 
+from unittest.mock import Mock
+
 from msgspec.structs import replace
 
 from fastcore_services.cli.kv.status import assess_health, format_status
 from fastcore_services.common.problems.conditions import Observation
 from fastcore_services.kv.cluster.view import ClusterView, GroupView, NodeView, Shortage
 from fastcore_services.kv.problems.cluster import observe_cluster
+from fastcore_services.kv.problems.monitor import ClusterCheck
 from fastcore_services.kv.problems.node import observe_expiry, observe_memory, observe_storage
 
 HEALTHY_STATS = {
@@ -53,6 +56,15 @@ def node_problems(changes: dict[str, int], refusals: int = 0) -> list[Observatio
 
 def names(observations: list[Observation]) -> list[str]:
     return [observation.condition.name for observation in observations]
+
+
+def test_node_that_has_just_run_a_long_command_does_not_report_the_cluster_as_down() -> None:
+    """All status messages have then expired, including its own."""
+    runtime = Mock()
+    runtime.view.return_value = cluster(node(1, "down"), node(2, "down"), node(3, "down"), leader=0)
+    assert not list(ClusterCheck(runtime).observe())
+    runtime.view.return_value = cluster(node(1), node(2, "down"), node(3, "down"), leader=0)
+    assert "KvGroupsWithoutLeader" in names(list(ClusterCheck(runtime).observe()))
 
 
 def test_healthy_cluster_reports_no_problems() -> None:

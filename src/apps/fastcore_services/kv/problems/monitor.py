@@ -68,7 +68,11 @@ class ClusterCheck(Check):
         self._stuck_seconds = now - self._moved_at
 
     def observe(self) -> Iterator[Observation]:
-        yield from observe_cluster(self._cluster.view())
+        view = self._cluster.view()
+        # A node is down in its own view only after a stall, such as a long command. All that it knows is then stale.
+        if any(node.id == view.node and node.state == "down" for node in view.nodes):
+            return
+        yield from observe_cluster(view)
         if self._stuck_seconds > STUCK_SECONDS:
             moves = count(self._pending_moves, "pending replica move")
             summary = f"The key-value store has made no progress with {moves} for {duration(self._stuck_seconds)}."
