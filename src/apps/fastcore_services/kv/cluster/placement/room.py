@@ -47,6 +47,14 @@ class Space(NamedTuple):
         """Return a copy in which the nodes that have not reported have no limits."""
         return self._replace(limits={node: self.limits.get(node, Limits()) for node in cluster.nodes})
 
+    def is_ample(self) -> bool:
+        """Return whether each node has room for a replica of every group."""
+        total = sum(self.sizes.values())
+        return all(
+            total < limits.memory * MEMORY_FILL_MAX and total * DISK_COPIES < limits.disk
+            for limits in self.limits.values()
+        )
+
 
 class Ledger:
     """Adds up the bytes of the replicas that each node has or is going to receive.

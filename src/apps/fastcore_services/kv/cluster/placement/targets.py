@@ -107,6 +107,8 @@ def find_unplaced(cluster: Cluster, space: Space, without: int = 0, is_down: boo
         without: The ID of a node whose replicas must go elsewhere too. Only its groups are then listed.
         is_down: Whether that node would be marked as failed, instead of being drained.
     """
+    if space.is_ample():  # Each node's monitor asks every few seconds, and a placement takes milliseconds.
+        return []
     groups = {number: replace(group, voters=group.goal, learners=()) for number, group in cluster.groups.items()}
     nodes = dict(cluster.nodes)
     if without in nodes:
