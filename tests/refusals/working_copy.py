@@ -57,7 +57,7 @@ def _create_environment() -> None:
     lines.append(f"import site; site.addsitedir({site.getsitepackages()[0]!r})")
     packages = Path(sysconfig.get_path("purelib", vars={"base": home}))
     (packages / "copy.pth").write_text("\n".join(lines) + "\n")
-    for name in ("fastcore", "gunicorn"):
+    for name in ("fastcore", "gunicorn", "uvicorn"):
         script = Path(sys.executable).with_name(name).read_text()
         PYTHON.with_name(name).write_text(f"#!{PYTHON}\n{script}")
         PYTHON.with_name(name).chmod(0o755)
