@@ -49,7 +49,7 @@ def test_autoscaler_starts_as_many_processes_as_the_jobs_need(start: Start, tmp_
     worker = start("--autoscale", "0:4", "--pool", "threads", "--concurrency", "2")
     eventually(lambda: len(worker.lines()) == 5, "all jobs to start")
     (tmp_path / "gate").touch()
-    assert "scaling to 3 child processes" in worker.text  # A slow report of the busy slots can add a step.
+    assert "scaling to 3 child processes (was 1)" in worker.text
 
 
 @pytest.mark.full
