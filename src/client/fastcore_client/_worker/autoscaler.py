@@ -46,6 +46,9 @@ class Autoscaler(threading.Thread):
             if not process_group.brokers:
                 continue
             client = client or Client(process_group.brokers)
+            # Own jobs are counted first. One that is fetched in between is then missed until the next poll. In the
+            # other order it would count twice, and the surplus process would stay until the group may scale down.
+            busy_slots = process_group.busy_slots
             try:
                 reply = client.call("SCALE", to_json({"queues": process_group.queues}))
             except UnavailableError:
@@ -59,7 +62,7 @@ class Autoscaler(threading.Thread):
                 )
                 return
             startable = from_json(reply or b"{}", type=ScaleReply).startable
-            recommended = math.ceil((process_group.busy_slots + startable) / process_group.group.slots)
+            recommended = math.ceil((busy_slots + startable) / process_group.group.slots)
             size = self._stabilizer.update(time.monotonic(), recommended)
             if size != process_group.size:
                 log.info("%s: scaling to %d child processes (was %d)", process_group.name, size, process_group.size)

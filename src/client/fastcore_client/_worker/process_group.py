@@ -43,8 +43,8 @@ class ProcessGroup:
         self._max_children = group.max_children
         self.queues = group.queues
         self.brokers: list[Address] = []
-        self.busy_slots = 0
-        """The number of slots with a job, in the children that are not being replaced."""
+        self._serving: list[ChildHandle] = []
+        """The children that are not being replaced. The autoscaler's thread reads the list, so it is never modified."""
         self.template: TemplateHandle | None = None
         """The template of new children."""
         self.loading: TemplateHandle | None = None
@@ -59,6 +59,11 @@ class ProcessGroup:
     @property
     def name(self) -> str:
         return ",".join(self.queues) or "the App's queues"
+
+    @property
+    def busy_slots(self) -> int:
+        """The number of slots that have a job now, in the children that are not being replaced."""
+        return sum(child.busy_slots for child in self._serving)
 
     def adopt_default_size(self, processes: int | None) -> None:
         """Use the number of processes that the application's settings give, if any, unless a flag has set it."""
@@ -108,7 +113,7 @@ class ProcessGroup:
             current.sort(key=lambda child: child.table.count(FREE))
             while len(current) > self.size:
                 current.pop().retire_reason = "scaling down"
-        self.busy_slots = sum(child.busy_slots for child in current)
+        self._serving = current
         ready_count = sum(child.is_ready for child in current)
         retiring = [child for child in members if child.retire_reason and not child.stop_requested]
         # A stopping child takes no new jobs, so one long job would keep all its other slots empty. A child with several

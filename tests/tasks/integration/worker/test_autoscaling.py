@@ -45,10 +45,16 @@ def test_wanted_slots_are_the_running_jobs_and_those_that_may_start(
 
 
 def test_autoscaler_starts_as_many_processes_as_the_jobs_need(start: Start, tmp_path: Path) -> None:
-    jobs.until.enqueue_many([(str(tmp_path / "gate"),)] * 5)
-    worker = start("--autoscale", "0:4", "--pool", "threads", "--concurrency", "2")
+    gate = tmp_path / "gate"
+    # With frequent polls, one comes before the supervisor's next check of its children.
+    before = "from fastcore_client._worker import autoscaler; autoscaler.POLL_SECONDS = 0.01"
+    worker = start("--autoscale", "1:4", "--pool", "threads", "--concurrency", "2", before=before)
+    # A job on its way from the broker to a child is in neither count, so the first child is filled first.
+    jobs.until.enqueue_many([(str(gate),)] * 2)
+    eventually(lambda: len(worker.lines()) == 2, "the first child to be full")
+    jobs.until.enqueue_many([(str(gate),)] * 3)
     eventually(lambda: len(worker.lines()) == 5, "all jobs to start")
-    (tmp_path / "gate").touch()
+    gate.touch()
     assert "scaling to 3 child processes (was 1)" in worker.text
 
 
