@@ -23,6 +23,7 @@ from fastcore_client._worker.crash_report import Tail, describe_exit
 from fastcore_client._worker.escalation import Escalation, Shutdown, Step
 from fastcore_client._worker.file_watcher import FileWatcher
 from fastcore_client._worker.heartbeat import Heartbeat, Report
+from fastcore_client._worker.inflight import InFlightJobs
 from fastcore_client._worker.job_table import CAPACITY, END, FREE, QUEUED, RUNNING, JobPipe, JobTable
 from fastcore_client._worker.prefetch import WINDOW_SECONDS_MAX, WINDOW_SECONDS_MIN, Prefetch
 from fastcore_client._worker.settings import GroupConfig, Settings
@@ -355,3 +356,14 @@ def test_heartbeat_indicates_pending_job_updates_until_the_broker_has_acknowledg
     broker_responds.set()
     heartbeat.join()
     assert before_delivery and not heartbeat.must_flush
+
+
+def test_only_a_fetch_of_more_jobs_than_free_slots_is_announced(pipe: JobPipe) -> None:
+    inflight = InFlightJobs(JobTable(), pipe, 2, Mock())
+    announce = Mock()
+    inflight.on_prefetch = announce
+    inflight.enqueue([ReceivedJob("a", "task", []), ReceivedJob("b", "task", [])], 0.02)
+    inflight.begin(inflight.next(), 0.0)
+    assert not announce.called
+    inflight.enqueue([ReceivedJob("c", "task", [])], 0.02)
+    assert announce.called

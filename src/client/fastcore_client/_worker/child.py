@@ -24,6 +24,7 @@ from fastcore_client._worker.messages import (
     Crash,
     Fork,
     Forked,
+    Prefetched,
     Ready,
     Retiring,
     Start,
@@ -168,6 +169,8 @@ class Child:
         runner = Runner(app, broker, group, wid, hello, table, pipe, settings.max_jobs, self._on_max_jobs)
         self._runner = runner
         self._inflight = runner.inflight
+        self._inflight.on_prefetch = self._announce_prefetch
+        self._prefetch_announced_at = 0.0
         if group.slots > 1:  # With a single slot, a job that is suspected of a crash runs alone anyway.
             runner.fetcher.divert = Suspects(runner.inflight, self._control, runner.reporter).divert
         if app.hooks.executor is not None:  # The tasks of another framework do not watch `current().cancelled`.
@@ -242,6 +245,12 @@ class Child:
             self._is_retiring = True
             self._runner.stop()
             messages.send(self._control, message)
+
+    def _announce_prefetch(self) -> None:
+        now = time.monotonic()
+        if now - self._prefetch_announced_at >= messages.PREFETCHED_SECONDS:
+            self._prefetch_announced_at = now
+            messages.send(self._control, Prefetched())
 
     def _on_max_jobs(self) -> None:
         messages.send(self._control, Retiring(f"reached the limit of {self._config.settings.max_jobs} jobs"))

@@ -112,6 +112,8 @@ class ChildHandle(ProcessHandle):
         else:
             self.wid = f"{socket.gethostname()}-{os.getpid()}-{secrets.token_hex(4)}"
         self._busy_at = time.monotonic()
+        self.prefetched_at = 0.0
+        """The monotonic time of the child's latest Prefetched message."""
         self.is_active = False
         """Whether the child has been allowed to fetch jobs."""
         self.retire_reason = "it has run its isolated job" if isolation else ""
@@ -179,9 +181,9 @@ class ChildHandle(ProcessHandle):
         return self.stop_requested and 0 < self.busy_slots < self.group.slots
 
     @property
-    def is_busy(self) -> bool:
-        """Whether the child has fetched jobs within the last second."""
-        return self.table.times[OVERDUE] > time.monotonic() - 1.0
+    def may_have_queued_jobs(self) -> bool:
+        """Whether fetched jobs wait to start, or may soon do so without another message from the child."""
+        return time.monotonic() < self.prefetched_at + messages.PREFETCHED_SECONDS or self.table.count(QUEUED) > 0
 
     def idle_seconds(self, now: float) -> float:
         """Return the seconds since the child last ran a job or completed a fetch."""

@@ -39,6 +39,8 @@ class InFlightJobs:
         self.next = functools.partial(pipe.next, idle)
         """Blocks until a job is queued, claims it, and returns its index. Returns END at shutdown."""
         self.jobs: list[ReceivedJob | None] = [None] * CAPACITY
+        self.on_prefetch: Callable[[], None] = lambda: None
+        """Called when jobs have been queued for which no slot is free."""
 
     def enqueue(self, jobs: Sequence[ReceivedJob], start_timeout: float) -> None:
         """Queue fetched jobs for execution in this process.
@@ -51,6 +53,10 @@ class InFlightJobs:
             self.jobs[index] = job
             table.write(index, job.jid, job.token or 0, job.jobtype)
         table.times[OVERDUE] = time.monotonic() + start_timeout
+        queued, running, _ = self.counts()
+        # This comes first, because a job that starts may keep the GIL from this thread.
+        if queued + running > self.slots:
+            self.on_prefetch()
         self.pipe.put(indexes)
 
     def hold(self, job: ReceivedJob) -> int:

@@ -14,6 +14,9 @@ from fastcore_client._worker.settings import GroupConfig, Settings
 PACKET_MAX = 1 << 16
 PART_CHARACTERS = PACKET_MAX // 8  # In JSON, a character takes at most six bytes.
 
+PREFETCHED_SECONDS = 0.1
+"""A child sends at most one Prefetched in this time, which therefore also stands for the later fetches of that time."""
+
 INTERRUPT_SIGNAL = signal.SIGRTMIN + 5
 """Notifies a child of an interruption in the job table. Unlike a message, a signal interrupts blocking calls."""
 DUMP_STACKS_SIGNAL = signal.SIGRTMIN + 6
@@ -75,6 +78,10 @@ class ManifestPart(Struct, tag=True):
     text: str
 
 
+class Prefetched(Struct, tag=True):
+    """The child has fetched more jobs than it can start, so the supervisor must watch how long they wait."""
+
+
 class Retiring(Struct, tag=True):
     """The child has stopped fetching of its own accord, and must be replaced."""
 
@@ -122,7 +129,7 @@ class Crash(Struct, tag=True):
     stderr: str
 
 
-FromChild = Loaded | Forked | Ready | ManifestPart | Retiring | Suspect
+FromChild = Loaded | Forked | Ready | ManifestPart | Prefetched | Retiring | Suspect
 ToChild = Fork | Adopted | UseBroker | Start | Stop | Cancelled | Crash
 
 _encode = msgspec.json.Encoder().encode

@@ -27,6 +27,7 @@ from fastcore_client._worker.messages import (
     Forked,
     Loaded,
     ManifestPart,
+    Prefetched,
     Ready,
     Retiring,
     Stop,
@@ -43,7 +44,7 @@ log = logging.getLogger("fastcore.tasks.worker")
 
 BUSY_TICK = 0.02
 IDLE_TICK = 0.2
-"""Seconds between checks of the child processes: BUSY_TICK if any has recently fetched jobs, otherwise IDLE_TICK."""
+"""Seconds between checks of the child processes: BUSY_TICK while any starts or has prefetched jobs, else IDLE_TICK."""
 CHECK_SECONDS = 1.0  # Interval between checks of memory use and broker reachability.
 # The memory of a younger subprocess is not counted. Between vfork and exec, it reports its parent's memory as its own.
 SUBPROCESS_AGE_MIN = 0.5
@@ -175,7 +176,8 @@ class Supervisor:
 
     def _handle_events(self) -> None:
         """Wait for at most one tick, and handle the control messages and the output that have arrived."""
-        is_busy = self._shutdown.has_begun or any(child.is_busy or not child.is_ready for child in self.children)
+        needs_checks = any(child.may_have_queued_jobs or not child.is_ready for child in self.children)
+        is_busy = self._shutdown.has_begun or needs_checks
         # `now` decides below whether to stop waiting for the rest of a child's incomplete log line. Take it before
         # reading the children's output. Otherwise, a stall after the read could split a line that arrived in time.
         now = time.monotonic()
@@ -238,6 +240,8 @@ class Supervisor:
             self._isolate(child, message, fds)
         elif isinstance(message, Ready):
             self._on_ready(child, message)
+        elif isinstance(message, Prefetched):
+            child.prefetched_at = time.monotonic()
         elif isinstance(message, Retiring):
             child.retire_reason = message.reason
             child.stop_requested = True  # A retiring child stops by itself.

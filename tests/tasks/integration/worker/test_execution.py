@@ -147,12 +147,15 @@ def test_long_job_does_not_delay_jobs_prefetched_with_it(broker: BrokerProcess, 
     os.mkfifo(gate := tmp_path / "gate")
     jobs.hold_gil_until_opened.enqueue(str(gate))
     jobs.quick.enqueue_many([(n,) for n in range(2000, 2400)])
-    worker = start("--concurrency", "2")
+    # Only the child's message can wake this supervisor.
+    before = "from fastcore_client._worker import supervisor; supervisor.IDLE_TICK = 3600"
+    worker = start("--concurrency", "2", "--log-level", "warning", before=before)
     expected = {"holds", *(f"quick {n}" for n in range(2400))}
     eventually(lambda: expected <= set(worker.lines()), "the short jobs to run beside the long one", 60)
     assert "held" not in worker.lines()
     gate.open("w").close()
     wait_until_empty(broker)
+    assert worker.stop() == 0
 
 
 class TestTimeLimits:
