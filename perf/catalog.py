@@ -27,6 +27,12 @@ BENCHMARKS = {
         "perf.load.gateway.control", "Control: nginx against itself", SHORT,
         "Both sides are the same nginx with the same configuration, so the true ratio is 1.",
     ),
+    "system": Benchmark(
+        "perf.load.system.benchmark", "The whole system", SHORT,
+        "One application runs on fastcore, and on nginx, Celery, Redis and Centrifugo. fastcore syncs every job and "
+        "key before it replies. Redis does so in stack-synced, and has its defaults in stack-default. The application "
+        "is the web process. The servers are all but the web process and the job processes.",
+    ),
     "gateway": Benchmark("perf.load.gateway.http1", "Gateway", f"{SHORT} --idle 500", PROXY),
     "tls": Benchmark(
         "perf.load.gateway.tls", "Gateway, TLS", SHORT,
@@ -177,6 +183,7 @@ BENCHMARKS = {
 
 SUITE = {
     "control": "--seconds 2",
+    "system": "",
     "gateway": "--seconds 1 --only small,10k-logged,p99,connect,nginx,haproxy",
     "tls": "--seconds 1",
     "static": "--seconds 1",

@@ -1,0 +1,1 @@
+"""The whole system under an application, beside the servers that it replaces."""
