@@ -8,6 +8,7 @@ import atexit
 import contextlib
 import logging
 import os
+import sys
 from typing import Any
 
 from celery import bootsteps, signals
@@ -17,6 +18,9 @@ from celery.utils.nodenames import worker_direct
 from fastcore_client._compat import celery as internals
 from fastcore_client._internal.frameworks import Lifecycle, WorkerDefaults
 from fastcore_client._shared import logformat
+from fastcore_client._shared.broker_address import Brokers
+from fastcore_client._shared.exits import CONFIG
+from fastcore_client.celery import adapter_jobs
 from fastcore_client.celery.nodes import LABEL, node_name
 
 log = logging.getLogger("fastcore.tasks.worker")
@@ -42,8 +46,10 @@ class Worker:
 class CeleryLifecycle(Lifecycle):
     labels = (*Lifecycle.labels, LABEL)
 
-    def __init__(self, worker: Worker):
+    def __init__(self, worker: Worker, brokers: Brokers, default_queues: tuple[str, ...]):
         self._worker = worker
+        self._brokers = brokers
+        self._default_queues = default_queues
         self._celery = worker.app
         self._flag_queues: tuple[str, ...] = ()
         self._main_pid: int | None = None
@@ -51,6 +57,7 @@ class CeleryLifecycle(Lifecycle):
         self._is_shutting_down = False
 
     def on_loaded(self, pool: str, queues: tuple[str, ...], concurrency: int) -> None:
+        _exit_unless_drained(self._brokers, queues or self._default_queues)
         self._worker.pool_cls = CELERY_POOLS[pool]
         self._worker.concurrency = concurrency
         self._flag_queues = queues
@@ -144,6 +151,17 @@ def _create_bootsteps(worker: Worker) -> None:
             "--health for probes",
             step_class,
         )
+
+
+def _exit_unless_drained(brokers: Brokers, queues: tuple[str, ...]) -> None:
+    remains = adapter_jobs.describe_remains(brokers, queues)
+    if remains:
+        log.error(
+            "this worker cannot run what the Celery adapter of fastcore 0.1.0 has left: %s. Pause such schedules in "
+            "the console, and let workers of 0.1.0 finish such jobs, or give this release other queues",
+            "; ".join(remains),
+        )
+        sys.exit(CONFIG)
 
 
 def _explain_settings(conf: Any, pool: str) -> None:

@@ -25,6 +25,7 @@ from msgspec import Raw, Struct
 from fastcore_client._shared.job_options import DEFAULT_PRIORITY, YEAR
 from fastcore_client._shared.masking import SECRET_PREFIX
 from fastcore_client._shared.requests import to_json
+from fastcore_client.celery import adapter_jobs
 from fastcore_client.celery.brokers import calling_app
 from fastcore_client.job import LARGE_BYTES, Job, format_time
 from fastcore_client.received_job import ReceivedJob
@@ -199,6 +200,8 @@ def read_message(job: ReceivedJob, accept: Collection[str]) -> Any:
         ValueError: The job is neither a Celery message nor a plain call.
     """
     parts = job.custom.get("celery") or _plain_call(job)
+    if adapter_jobs.is_from_adapter(parts):
+        raise ValueError(adapter_jobs.NEEDS_OLD_WORKER)
     if "body" in parts:
         fields = json.loads(_unseal(parts["envelope"]))
         body = _unseal(parts["body"])
@@ -211,7 +214,7 @@ def read_message(job: ReceivedJob, accept: Collection[str]) -> Any:
         }
         body = to_json([job.args, job.custom.get("kwargs", {}), parts["canvas"]])
     else:
-        raise ValueError("custom.celery has no message; the job may be from the Celery adapter of fastcore 0.1.0")
+        raise ValueError("custom.celery has no message")
     delivery_info = {**fields["properties"]["delivery_info"], "redelivered": job.redelivered}
     return kombu.Message(body, delivery_tag=job.jid, delivery_info=delivery_info, accept=accept, **fields)
 

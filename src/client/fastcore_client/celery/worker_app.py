@@ -40,7 +40,7 @@ class CeleryApp(App):
             if not name.startswith("celery."):
                 self.tasks[name] = self.external_task(name)
         self.hooks.executor = CeleryExecutor(self, celery, worker)
-        self.hooks.lifecycle = CeleryLifecycle(worker)
+        self.hooks.lifecycle = CeleryLifecycle(worker, self.broker.addresses, self.queues)
 
     def _adopt_shared_tasks(self) -> None:
         """Leave the SDK's shared tasks to the project's own App, because this one runs only Celery's tasks."""
