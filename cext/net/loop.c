@@ -12,6 +12,8 @@
 #define BATCH 256
 /* Interval at which the event loop releases unused buffer memory. */
 #define TRIM_MS 1000
+/* With at most this many timers, finding the exact next deadline costs far less than waking up before it. */
+#define FEW_TIMERS 32
 
 static void drain_counter(int fd)
 {
@@ -176,7 +178,7 @@ void fc_loop_touch(fc_loop *loop) { loop->now_ns = fc_monotonic_ns(); }
 
 void fc_loop_arm(fc_loop *loop)
 {
-    uint64_t next = fc_wheel_next(&loop->wheel);
+    uint64_t next = loop->wheel.count <= FEW_TIMERS ? fc_wheel_deadline(&loop->wheel) : fc_wheel_next(&loop->wheel);
     if (next >= loop->armed_ms)
         return;
     /* The timeout is relative because libfaketime, which tests use to set the wall clock, shifts absolute ones. */

@@ -155,6 +155,17 @@ static void test_expired_timer_makes_loop_fd_readable(void)
     fc_loop_free(loop);
 }
 
+static void test_quiet_loop_sleeps_until_the_deadline_and_not_until_the_wheel_cascades(void)
+{
+    fc_loop *loop = fc_loop_new(1 << 20);
+    fc_timer timer = {.fn = on_timer};
+    uint64_t at_ms = (fc_loop_now_ms(loop) + 3600 * 1000) | 1; /* No slot above the lowest level starts at this time. */
+    fc_loop_timer(loop, &timer, at_ms);
+    CHECK(loop->armed_ms == at_ms);
+    fc_loop_timer_cancel(loop, &timer);
+    fc_loop_free(loop);
+}
+
 #define JOBS 2000
 #define POSTERS 4
 
@@ -211,6 +222,7 @@ int main(void)
     test_watcher_removed_by_another_callback_in_the_same_loop_iteration_is_not_called();
     test_tasks_run_once_and_can_requeue_themselves();
     test_expired_timer_makes_loop_fd_readable();
+    test_quiet_loop_sleeps_until_the_deadline_and_not_until_the_wheel_cascades();
     test_all_jobs_posted_by_threads_complete();
     return check_done("test_loop");
 }
