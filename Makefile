@@ -250,6 +250,10 @@ bench: dev $(VENV)/.installed-bench ## run the benchmarks and write build/benchm
 	@tools/benchmark-peers
 	$(PY) -m perf.run $(BENCH)
 
+build/river: $(wildcard perf/load/tasks/river/*)
+	@command -v go >/dev/null || { echo 'Building $@ requires Go on PATH; see https://go.dev/doc/install' >&2; exit 1; }
+	go build -C $(<D) -o $(CURDIR)/$@
+
 flame: dev ## draw a flame graph of a service under load (SERVICE=gateway, tasks, realtime or kv)
 	$(PY) -m perf.flame $(or $(SERVICE),gateway)
 

@@ -83,6 +83,10 @@ BENCHMARKS = {
         "perf.load.tasks.postgres_peers", "Task queue on PostgreSQL", "--seconds 0.5 --pairs 1",
         "Both sides use the same PostgreSQL server, which syncs every commit. pgqueuer also logs each state change.",
     ),
+    "tasks-river": Benchmark(
+        "perf.load.tasks.postgres_cost", "Task queue, cost to PostgreSQL", "--seconds 0.5 --pairs 1",
+        "Both sides use the same PostgreSQL server, which syncs every commit. River keeps completed jobs for a day.",
+    ),
     "tasks-backlog": Benchmark(
         "perf.load.tasks.backlog", "Task queue, large backlog", "--jobs 20000 --pairs 1", BASELINE
     ),
@@ -192,6 +196,7 @@ SUITE = {
     "tasks": "--seconds 1 --only one,many,pickup",
     "tasks-python": "--seconds 0.5 --only enqueue,done --synced-peers",
     "tasks-postgres": "--seconds 1 --only sequential,done",
+    "tasks-river": "--seconds 2",
     "realtime": "--seconds 1 --only fanout,bursts",
     "kv": "--requests 50000 --slower-ms 0,1",
     "kv-commands": "--seconds 0.2",
