@@ -173,7 +173,7 @@ class Claims:
         # A slot stands for one job to lease, and `slots[slot]` is the index of the request that receives it.
         wids = [requests[number].wid for number in slots]
         try:
-            rows = self._execute_claim(wids, {wid: epochs[wid] for wid in wids}, parts, now, size)
+            rows = self._execute_claim(wids, {wid: epochs[wid] for wid in dict.fromkeys(wids)}, parts, now, size)
         except ConflictError as rejected:
             # The database names the workers that must not get jobs, as "EPOCH WID". Try again without their requests.
             for request in requests:
@@ -246,10 +246,11 @@ class Claims:
         for part in parts:
             for lane_id in part["lanes"]:
                 versions[lane_id] = self._lanes.by_id[lane_id].version
-        wids = _encode(workers).decode()  # psycopg encodes a list in Python, which is much slower.
+        positions = {wid: position.to_bytes(2) for position, wid in enumerate(epochs)}
+        owners = b"".join(map(positions.__getitem__, workers))
         rows = self._db.run(
-            "SELECT * FROM fastcore.claim(ARRAY(SELECT json_array_elements_text(%s)), %s, %s, %s, %s, %s, %s)",
-            (wids, _encode(parts).decode(), now, self._membership.id, size, _encode(epochs).decode(), self._number),
+            "SELECT * FROM fastcore.claim(%s::bytea, %s, %s, %s, %s, %s, %s)",
+            (owners, _encode(parts).decode(), now, self._membership.id, size, _encode(epochs).decode(), self._number),
         )
         claimed: list[tuple[int, JobRow]] = []
         for slot, lane_id, run_at, id, jid, token, state, packed in rows:

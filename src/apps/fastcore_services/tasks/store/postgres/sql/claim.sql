@@ -1,16 +1,27 @@
 -- Leasing jobs to workers.
 
--- Lease jobs to workers. Each part takes at most `max_rows` jobs from its lanes, in order, for the `size` workers from
--- `slot` on. Several parts may serve the same workers. A keyed lane must be listed before its plain lane, whose jobs it
+-- Return whether a worker's connection with this epoch must get no jobs. See `fence`.
+CREATE OR REPLACE FUNCTION fastcore.is_fenced(worker fastcore.workers, epoch bigint) RETURNS boolean
+LANGUAGE sql IMMUTABLE
+AS $$ SELECT worker.state <> '' OR worker.departed OR epoch BETWEEN 1 AND worker.epoch - 1 $$;
+
+-- Return the position of the worker that owns a slot. See `claim`.
+CREATE OR REPLACE FUNCTION fastcore.owner_of(owners bytea, slot integer) RETURNS integer
+LANGUAGE sql IMMUTABLE
+AS $$ SELECT get_byte(owners, 2 * slot) * 256 + get_byte(owners, 2 * slot + 1) $$;
+
+-- Lease jobs to workers. Each part takes at most `max_rows` jobs from its lanes, in order, for the `size` slots from
+-- `slot` on. Several parts may serve the same slots. A keyed lane must be listed before its plain lane, whose jobs it
 -- also yields. A row without a jid says that a lane has no more due jobs, and when it will. Jobs with a limit get the
 -- state TAKEN, and the caller must check the limit.
 --
 -- `epochs` maps each wid to the epoch of its connection, or 0. If a worker must not get jobs, the call fails with
--- CONFLICT and names it as "EPOCH WID".
+-- CONFLICT and names it as "EPOCH WID". `owners` has two bytes for each slot: the position of its worker in `epochs`,
+-- big-endian and from 0. A worker can offer thousands of slots for one job, so nothing may be parsed per slot.
 --
 -- The chosen rows are locked, so they can be updated by their physical addresses.
 CREATE OR REPLACE FUNCTION fastcore.claim(
-    workers text[], parts json, now bigint, broker_id integer, bytes bigint, epochs json, a_number bigint
+    owners bytea, parts json, now bigint, broker_id integer, bytes bigint, epochs json, a_number bigint
 )
 RETURNS TABLE (slot integer, lane integer, run_at bigint, id bigint, jid text, token bigint, state "char", job bytea)
 LANGUAGE plpgsql
@@ -28,12 +39,13 @@ DECLARE
     in_turn boolean;
     found_jobs integer;
     found_bytes bigint;
+    workers text[];
     rejected text[];
 BEGIN
     PERFORM pg_advisory_xact_lock_shared(fastcore.lock_key(), :CLAIMS_LOCK);  -- See `fence`.
-    SELECT array_agg(e.value || ' ' || e.key) INTO rejected FROM json_each_text(epochs) e WHERE (
-        SELECT w.state <> '' OR w.departed OR e.value::bigint BETWEEN 1 AND w.epoch - 1
-        FROM fastcore.workers w WHERE w.wid = e.key);
+    SELECT array_agg(e.wid ORDER BY e.place), array_agg(e.epoch || ' ' || e.wid) FILTER (WHERE (
+        SELECT fastcore.is_fenced(w, e.epoch::bigint) FROM fastcore.workers w WHERE w.wid = e.wid))
+    INTO workers, rejected FROM json_each_text(epochs) WITH ORDINALITY AS e (wid, epoch, place);
     IF rejected IS NOT NULL THEN
         PERFORM fastcore.raise_conflict(rejected);
     END IF;
@@ -83,7 +95,7 @@ BEGIN
                 RETURN QUERY
                 UPDATE fastcore.jobs j
                 SET token = nextval('fastcore.tokens'), broker = broker_id, claimed = now, claim_number = a_number,
-                    worker = workers[(slots -> j.jid)::integer + 1],
+                    worker = workers[fastcore.owner_of(owners, (slots -> j.jid)::integer) + 1],
                     state = CASE WHEN a_lane.is_limited OR j.limited IS NOT NULL THEN :TAKEN ELSE :LEASED END
                 WHERE j.ctid = ANY (addresses)
                 RETURNING (slots -> j.jid)::integer, j.lane, j.run_at, j.id, j.jid, j.token, j.state, j.job;

@@ -1,0 +1,4 @@
+-- Installs the functions that make jobs cheaper at ordinary rates.
+--
+-- Brokers of 0.1.0 keep running during a rolling upgrade, and call the `claim` whose first parameter is a text array.
+-- A migration of the next release must drop it.
