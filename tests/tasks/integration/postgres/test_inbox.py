@@ -44,7 +44,10 @@ class Application:
 
     def skip_validation(self) -> None:
         """Let invalid jobs be committed, as they could be with an earlier schema version."""
-        self._server.run(f"ALTER TABLE {self.schema}.inbox DISABLE TRIGGER check_job")
+        self._server.run(
+            f"CREATE OR REPLACE FUNCTION {self.schema}.check_job(job jsonb, bytes integer) RETURNS void"
+            " LANGUAGE sql AS ''"
+        )
 
     def connect(self) -> "psycopg.Connection[Any]":
         self.connections.append(psycopg.connect(self._dsn))

@@ -1,49 +1,104 @@
 -- Jobs that applications enqueue in their own transactions. A backlog is imported in turns, so that it does not delay
 -- other queues, priorities and fairness keys.
 
+-- Return the share of a job, or that of a workflow's first step. Rows with the same share are imported in order.
+CREATE OR REPLACE FUNCTION fastcore.share_of(job jsonb) RETURNS integer
+LANGUAGE plpgsql STABLE
+AS $$
+BEGIN
+    IF job ->> 'jobtype' = :WORKFLOW_JOBTYPE THEN
+        job := jsonb_path_query_first(job, '$.args[*].job');
+    END IF;
+    RETURN hashtext(concat_ws(E'\n', coalesce(nullif(job ->> 'queue', ''), 'default'),
+        coalesce(job #>> '{custom,priority}', job ->> 'priority', ''), coalesce(job #>> '{custom,fairness_key}', '')));
+END $$;
+
+-- Return whether `job` repeats the stored workflow that has its id, and whose `blocks_until` is `until`. Fail if `job`
+-- can neither take that id nor count as a duplicate.
+CREATE OR REPLACE FUNCTION fastcore.repeats_workflow(job jsonb, until bigint) RETURNS boolean
+LANGUAGE plpgsql
+AS $$
+BEGIN
+    IF job ->> 'jobtype' <> :WORKFLOW_JOBTYPE THEN
+        IF until IN (:WORKFLOW_FAILED, :WORKFLOW_UNFINISHED) THEN  -- As in `held_ids`.
+            RAISE EXCEPTION 'the id % belongs to a workflow that runs or can be resumed; use another id', job ->> 'jid'
+            USING ERRCODE = 'unique_violation';
+        END IF;
+        RETURN false;
+    END IF;
+    IF until = :WORKFLOW_FAILED THEN
+        RAISE EXCEPTION 'workflow % has failed, or its steps are still stopping; resume it, or cancel it and wait',
+            job ->> 'jid'
+        USING ERRCODE = 'unique_violation';
+    END IF;
+    RETURN until > extract(epoch FROM clock_timestamp()) * 1000;
+END $$;
+
+-- Return whether `job` repeats a job or workflow that has left the inbox. Fail if its id cannot be used.
+CREATE OR REPLACE FUNCTION fastcore.is_duplicate(a_jid text, job jsonb) RETURNS boolean
+LANGUAGE plpgsql
+AS $$
+DECLARE
+    holder "char";
+    workflow_until bigint;
+BEGIN
+    SELECT (SELECT j.state FROM fastcore.jobs j WHERE j.jid = a_jid),
+        (SELECT w.blocks_until FROM fastcore.workflows w WHERE w.id = a_jid)
+    INTO holder, workflow_until;
+    -- The conditions are nested, because one with a subquery starts the executor even if its first part is false.
+    IF workflow_until IS NOT NULL THEN
+        IF fastcore.repeats_workflow(job, workflow_until) THEN
+            RETURN true;
+        END IF;
+    END IF;
+    IF holder IS NOT NULL THEN
+        IF holder = :DEAD THEN
+            RAISE EXCEPTION 'job % is dead; retry it, or delete it before you reuse its id', a_jid
+            USING ERRCODE = 'unique_violation';
+        ELSIF NOT EXISTS (SELECT FROM fastcore.purged_jobs(ARRAY[a_jid], '{}')) THEN
+            RETURN true;
+        END IF;
+    END IF;
+    IF coalesce(job #>> '{custom,dedupe_for}', job #>> '{custom,enqueue_token}') IS NULL THEN
+        RETURN false;
+    END IF;
+    RETURN EXISTS (
+        SELECT FROM fastcore.receipts WHERE jid = a_jid AND blocks_until > extract(epoch FROM clock_timestamp()) * 1000);
+END $$;
+
 -- For applications: enqueue jobs (JSON, as for PUSH) if and only if the calling transaction commits. Returns 'created'
 -- or 'duplicate' for each job. The caller needs EXECUTE on this function and no other privilege.
+--
+-- Each job is parsed once. The functions that this one calls inherit its settings.
 CREATE OR REPLACE FUNCTION fastcore.push(jobs text[]) RETURNS text[]
 LANGUAGE plpgsql SECURITY DEFINER
-SET search_path = pg_catalog, pg_temp SET jit = off SET enable_seqscan = off
+SET search_path = pg_catalog, pg_temp SET jit = off SET enable_seqscan = off SET plan_cache_mode = force_generic_plan
 AS $$
 DECLARE
     job_text text;
-    parsed json;
+    parsed jsonb;
     a_jid text;
     is_new boolean;
-    holder "char";
     outcomes text[] := '{}';
 BEGIN
     FOREACH job_text IN ARRAY jobs LOOP
         -- PostgreSQL cannot parse a string that contains a NUL, not even to skip it.
-        parsed := replace(job_text, '\u0000', '\u0001')::json;
-        a_jid := left(parsed ->> 'jid', :INBOX_JID_MAX);  -- A longer one is dead-lettered by the broker.
-        IF json_typeof(parsed) <> 'object' OR coalesce(a_jid, '') = '' OR coalesce(parsed ->> 'jobtype', '') = ''
-            OR json_typeof(parsed -> 'args') IS DISTINCT FROM 'array'
+        parsed := replace(job_text, '\u0000', '\u0001')::jsonb;
+        a_jid := left(parsed ->> 'jid', :INBOX_JID_MAX);  -- A longer one is rejected below.
+        IF coalesce(a_jid, '') = '' OR coalesce(parsed ->> 'jobtype', '') = ''
+            OR jsonb_typeof(parsed -> 'args') IS DISTINCT FROM 'array'
         THEN
             RAISE EXCEPTION 'a job must be an object with jid, jobtype and an args array: %', left(job_text, 200)
             USING ERRCODE = 'invalid_parameter_value';
         END IF;
+        PERFORM fastcore.check_job(parsed, octet_length(job_text));
         -- An id moves from the inbox to the jobs and then to the receipts, so they are checked in this order.
-        INSERT INTO fastcore.inbox (jid, job) VALUES (a_jid, job_text) ON CONFLICT (jid) DO NOTHING;
+        INSERT INTO fastcore.inbox (jid, job, share) VALUES (a_jid, job_text, fastcore.share_of(parsed))
+        ON CONFLICT (jid) DO NOTHING;
         is_new := FOUND;
-        IF is_new THEN
-            SELECT state INTO holder FROM fastcore.jobs WHERE jid = a_jid;
-            IF holder IS NOT NULL AND EXISTS (SELECT FROM fastcore.purged_jobs(ARRAY[a_jid], '{}')) THEN
-                holder := NULL;
-            END IF;
-            IF holder = :DEAD THEN
-                RAISE EXCEPTION 'job % is dead; retry it, or delete it before you reuse its id', a_jid
-                USING ERRCODE = 'unique_violation';
-            END IF;
-            is_new := holder IS NULL AND NOT (
-                coalesce(parsed #>> '{custom,dedupe_for}', parsed #>> '{custom,enqueue_token}') IS NOT NULL AND EXISTS (
-                    SELECT FROM fastcore.receipts
-                    WHERE jid = a_jid AND blocks_until > extract(epoch FROM clock_timestamp()) * 1000));
-            IF NOT is_new THEN
-                DELETE FROM fastcore.inbox WHERE jid = a_jid;
-            END IF;
+        IF is_new AND fastcore.is_duplicate(a_jid, parsed) THEN
+            DELETE FROM fastcore.inbox WHERE jid = a_jid;
+            is_new := false;
         END IF;
         outcomes := outcomes || CASE WHEN is_new THEN 'created' ELSE 'duplicate' END;
     END LOOP;
@@ -53,51 +108,6 @@ END $$;
 -- `push` runs with its owner's privileges and makes workers run any task, so it needs an explicit grant. See "Writing
 -- SECURITY DEFINER Functions Safely" in the PostgreSQL manual.
 REVOKE EXECUTE ON FUNCTION fastcore.push(text[]) FROM PUBLIC;
-
--- Make `push` treat a workflow whose id is in use like such a job, and refuse a job whose id a workflow holds.
-CREATE OR REPLACE FUNCTION fastcore.check_workflow_id() RETURNS trigger
-LANGUAGE plpgsql
-AS $$
-DECLARE
-    until bigint := (SELECT blocks_until FROM fastcore.workflows WHERE id = NEW.jid);
-BEGIN
-    IF until IS NULL THEN
-        RETURN NEW;
-    END IF;
-    IF replace(NEW.job, '\u0000', '\u0001')::json ->> 'jobtype' <> :WORKFLOW_JOBTYPE THEN
-        IF EXISTS (SELECT FROM fastcore.held_ids WHERE id = NEW.jid) THEN
-            RAISE EXCEPTION 'the id % belongs to a workflow that runs or can be resumed; use another id', NEW.jid
-            USING ERRCODE = 'unique_violation';
-        END IF;
-        RETURN NEW;
-    END IF;
-    IF until = :WORKFLOW_FAILED THEN
-        RAISE EXCEPTION 'workflow % has failed, or its steps are still stopping; resume it, or cancel it and wait',
-            NEW.jid
-        USING ERRCODE = 'unique_violation';
-    END IF;
-    RETURN CASE WHEN until > extract(epoch FROM clock_timestamp()) * 1000 THEN NULL ELSE NEW END;
-END $$;
-
-CREATE OR REPLACE TRIGGER check_workflow_id BEFORE INSERT ON fastcore.inbox
-FOR EACH ROW EXECUTE FUNCTION fastcore.check_workflow_id();
-
-CREATE OR REPLACE FUNCTION fastcore.set_share() RETURNS trigger
-LANGUAGE plpgsql
-AS $$
-DECLARE
-    job jsonb := replace(NEW.job, '\u0000', '\u0001');  -- PostgreSQL cannot parse a string that contains a NUL.
-BEGIN
-    IF job ->> 'jobtype' = :WORKFLOW_JOBTYPE THEN
-        job := jsonb_path_query_first(job, '$.args[*].job');
-    END IF;
-    NEW.share := hashtext(concat_ws(E'\n', coalesce(nullif(job ->> 'queue', ''), 'default'),
-        coalesce(job #>> '{custom,priority}', job ->> 'priority', ''), coalesce(job #>> '{custom,fairness_key}', '')));
-    RETURN NEW;
-END $$;
-
--- Triggers run in the order of their names, so `check_job` has already accepted the job.
-CREATE OR REPLACE TRIGGER set_share BEFORE INSERT ON fastcore.inbox FOR EACH ROW EXECUTE FUNCTION fastcore.set_share();
 
 -- Return new inbox rows. After importing all of them, pass `snapshot` to `change` as `inbox_snapshot`; it is NULL if
 -- more rows remain. Only transactions that the last recorded snapshot could not see are scanned.

@@ -1,6 +1,8 @@
 -- Rejecting oversized and invalid jobs in the application's transaction, so that the application gets the error. A
 -- fault that these checks miss is found after the commit, when a broker reads the job and dead-letters it.
--- The schema's name is substituted in this file, so the job type of a workflow is written in two parts.
+--
+-- The checks are plain expressions, which PL/pgSQL evaluates without the executor. A STRICT function is skipped if the
+-- job lacks its field.
 
 CREATE OR REPLACE FUNCTION fastcore.is_job_time(value text) RETURNS boolean
 LANGUAGE plpgsql STABLE
@@ -68,44 +70,71 @@ BEGIN
     RETURN fault;
 END $$;
 
+CREATE OR REPLACE FUNCTION fastcore.name_fault(field text, value jsonb) RETURNS text
+LANGUAGE plpgsql STABLE STRICT
+AS $$
+BEGIN
+    IF jsonb_typeof(value) <> 'string' OR octet_length(value #>> '{}') NOT BETWEEN 1 AND :NAME_MAX
+        OR value #>> '{}' ~ '[\x01-\x1f\x7f]'
+    THEN
+        RETURN format('%s must be printable text of 1 to %s bytes, not %s', field, :NAME_MAX, left(value::text, 60));
+    END IF;
+    RETURN NULL;
+END $$;
+
+CREATE OR REPLACE FUNCTION fastcore.integer_fault(field text, value jsonb, minimum bigint, maximum bigint) RETURNS text
+LANGUAGE plpgsql STABLE STRICT
+AS $$
+BEGIN
+    IF value <> 'null' AND (value::text !~ '^-?[0-9]+$' OR value < to_jsonb(minimum) OR value > to_jsonb(maximum)) THEN
+        RETURN format('%s must be an integer from %s to %s, not %s', field, minimum, maximum, left(value::text, 60));
+    END IF;
+    RETURN NULL;
+END $$;
+
+CREATE OR REPLACE FUNCTION fastcore.seconds_fault(field text, value jsonb) RETURNS text
+LANGUAGE plpgsql STABLE STRICT
+AS $$
+BEGIN
+    IF value <> 'null' AND (jsonb_typeof(value) <> 'number' OR value < '0') THEN
+        RETURN format('%s must be a number of seconds, at least 0, not %s', field, left(value::text, 60));
+    END IF;
+    RETURN NULL;
+END $$;
+
+CREATE OR REPLACE FUNCTION fastcore.time_fault(field text, value text) RETURNS text
+LANGUAGE plpgsql STABLE STRICT
+AS $$
+BEGIN
+    IF value <> '' AND NOT fastcore.is_job_time(value) THEN
+        RETURN format('%s must be an RFC 3339 time not before 1970, not %s', field, left(value, 60));
+    END IF;
+    RETURN NULL;
+END $$;
+
 -- Return the first rule that a job or one of a workflow's steps violates, or NULL.
 CREATE OR REPLACE FUNCTION fastcore.job_fault(job jsonb) RETURNS text
 LANGUAGE plpgsql STABLE
 AS $$
 DECLARE
-    fault text;
+    fault text := coalesce(
+        fastcore.name_fault('jid', job -> 'jid'),
+        fastcore.name_fault('jobtype', job -> 'jobtype'),
+        fastcore.name_fault('queue', nullif(nullif(job -> 'queue', 'null'), '""')),
+        fastcore.integer_fault('retry', job -> 'retry', -1, :RETRIES_MAX),
+        fastcore.integer_fault('priority', job -> 'priority', 0, 9),
+        fastcore.seconds_fault('reserve_for', job -> 'reserve_for'),
+        fastcore.time_fault('at', job ->> 'at'),
+        fastcore.time_fault('created_at', job ->> 'created_at'));
     step jsonb;
-    is_workflow boolean := job ->> 'jobtype' = :WORKFLOW_JOBTYPE;
 BEGIN
-    SELECT format('%s must be printable text of 1 to %s bytes, not %s', name, :NAME_MAX, left(value::text, 60))
-    INTO fault
-    FROM (VALUES ('jid', job -> 'jid'), ('jobtype', job -> 'jobtype'),
-        ('queue', nullif(nullif(job -> 'queue', 'null'), '""'))) names (name, value)
-    WHERE jsonb_typeof(value) <> 'string' OR octet_length(value #>> '{}') NOT BETWEEN 1 AND :NAME_MAX
-        OR value #>> '{}' ~ '[\x01-\x1f\x7f]'
-    UNION ALL
-    SELECT format('%s must be an integer from %s to %s, not %s', name, minimum, maximum, left(value::text, 60))
-    FROM (VALUES
-        ('retry', job -> 'retry', -1, :RETRIES_MAX),
-        ('priority', job -> 'priority', 0, 9),
-        ('the number of steps', CASE WHEN is_workflow THEN jsonb_path_query_first(job, '$.args.size()') END,
-            1, :WORKFLOW_STEPS_MAX)
-    ) numbers (name, value, minimum, maximum)
-    WHERE value <> 'null' AND (value::text !~ '^-?[0-9]+$' OR value < to_jsonb(minimum) OR value > to_jsonb(maximum))
-    UNION ALL
-    SELECT format('reserve_for must be a number of seconds, at least 0, not %s', left(value::text, 60))
-    FROM (VALUES (job -> 'reserve_for')) durations (value)
-    WHERE value <> 'null' AND (jsonb_typeof(value) <> 'number' OR value < '0')
-    UNION ALL
-    SELECT format('%s must be an RFC 3339 time not before 1970, not %s', name, left(value, 60))
-    FROM (VALUES ('at', job ->> 'at'), ('created_at', job ->> 'created_at'),
-        ('expires_at', job #>> '{custom,expires_at}')) times (name, value)
-    WHERE CASE WHEN value <> '' THEN NOT fastcore.is_job_time(value) END
-    LIMIT 1;
-    IF fault IS NULL AND job ? 'custom' THEN
-        SELECT fastcore.option_fault('custom', job -> 'custom', rule) INTO fault FROM fastcore.option_rules;
+    IF job ? 'custom' THEN
+        fault := coalesce(fault, fastcore.time_fault('expires_at', job #>> '{custom,expires_at}'), (
+            SELECT fastcore.option_fault('custom', job -> 'custom', rule) FROM fastcore.option_rules));
     END IF;
-    IF is_workflow THEN
+    IF job ->> 'jobtype' = :WORKFLOW_JOBTYPE THEN
+        fault := coalesce(fault, fastcore.integer_fault(
+            'the number of steps', jsonb_path_query_first(job, '$.args.size()'), 1, :WORKFLOW_STEPS_MAX));
         FOR step IN SELECT jsonb_path_query(job, '$.args[*].job') LOOP
             fault := coalesce(fault, fastcore.job_fault(step));
         END LOOP;
@@ -113,23 +142,23 @@ BEGIN
     RETURN fault;
 END $$;
 
-CREATE OR REPLACE FUNCTION fastcore.check_job() RETURNS trigger
+-- Fail if a job, whose text has `bytes` bytes, is too large or invalid.
+CREATE OR REPLACE FUNCTION fastcore.check_job(job jsonb, bytes integer) RETURNS void
 LANGUAGE plpgsql
 AS $$
 DECLARE
     bytes_max bigint := coalesce((SELECT line_bytes FROM fastcore.job_limits), 16777216);
-    job jsonb := replace(NEW.job, '\u0000', '\u0001');  -- PostgreSQL cannot parse a string that contains a NUL.
     fault text;
 BEGIN
-    IF job ->> 'jobtype' = 'fast' || 'core.workflow' THEN
-        IF octet_length(NEW.job) > 8 << 20 THEN
+    IF job ->> 'jobtype' = :WORKFLOW_JOBTYPE THEN
+        IF bytes > 8 << 20 THEN
             RAISE EXCEPTION 'job rejected: it has % bytes, but the broker accepts at most % for a workflow',
-                octet_length(NEW.job), 8 << 20
+                bytes, 8 << 20
             USING ERRCODE = 'program_limit_exceeded';
         END IF;
-    ELSIF octet_length(NEW.job) > bytes_max THEN
+    ELSIF bytes > bytes_max THEN
         RAISE EXCEPTION 'job rejected: it has % bytes, but the broker accepts at most % (limits.line_bytes)',
-            octet_length(NEW.job), bytes_max
+            bytes, bytes_max
         USING ERRCODE = 'program_limit_exceeded';
     END IF;
     fault := CASE WHEN job @? 'strict $.**{514}' THEN 'its JSON must be nested at most 513 levels deep'
@@ -137,7 +166,4 @@ BEGIN
     IF fault IS NOT NULL THEN
         RAISE EXCEPTION 'job rejected: %', fault USING ERRCODE = 'invalid_parameter_value';
     END IF;
-    RETURN NEW;
 END $$;
-
-CREATE OR REPLACE TRIGGER check_job BEFORE INSERT ON fastcore.inbox FOR EACH ROW EXECUTE FUNCTION fastcore.check_job();
