@@ -44,9 +44,9 @@ class Inbox:
         self._has_backlog = False
 
     def import_pending(self, now: int) -> bool:
-        """Move a batch of jobs from the `inbox` table to their queues, and return whether any were moved.
+        """Move a batch of jobs from the `inbox` table to their queues, and return whether a backlog remains.
 
-        Only the leader broker may call this.
+        Jobs that were committed meanwhile are no backlog: they share the next import. Only the leader may call this.
         """
         # The `inbox` table is usually empty, so check for new jobs with a cheap query first. PostgreSQL takes several
         # times as long to plan the query below, which reads the jobs.
@@ -67,7 +67,9 @@ class Inbox:
         txn.change.terms.append(self._membership.condition())
         # A backlog is imported share by share, so that one producer's large transaction does not delay the others.
         rows = self._read_in_order(txn) if pending < BATCH_JOBS else self._read_in_turns()
-        return bool(rows) and self._move(rows, txn, now)
+        has_moved = bool(rows) and self._move(rows, txn, now)
+        # The snapshot is recorded only if the batch has held every job that was committed before it was read.
+        return has_moved and not txn.change.inbox_snapshot
 
     def _read_in_order(self, txn: Transaction) -> list[Row]:
         """Return the new rows. If that is all of them, `txn` records that later polls can skip their transactions."""
