@@ -48,9 +48,7 @@ class Inbox:
 
         Jobs that were committed meanwhile are no backlog: they share the next import. Only the leader may call this.
         """
-        # The `inbox` table is usually empty, so check for new jobs with a cheap query first. PostgreSQL takes several
-        # times as long to plan the query below, which reads the jobs.
-        [(pending,)] = self._db.run("SELECT count(*) FROM fastcore.new_inbox_rows(%s)", (BATCH_JOBS,))
+        pending = self._count_pending()
         had_backlog = self._has_backlog
         self._has_backlog = pending == BATCH_JOBS
         if not pending:
@@ -70,6 +68,16 @@ class Inbox:
         has_moved = bool(rows) and self._move(rows, txn, now)
         # The snapshot is recorded only if the batch has held every job that was committed before it was read.
         return has_moved and not txn.change.inbox_snapshot
+
+    def _count_pending(self) -> int:
+        """Return the number of new rows, up to BATCH_JOBS.
+
+        The inbox is usually empty, so this query is most of what an idle broker costs. PostgreSQL takes several times
+        as long to plan the queries that read the jobs.
+        """
+        count = self._db.run_binary("SELECT count(*) FROM fastcore.new_inbox_rows($1)", [BATCH_JOBS.to_bytes(4)])
+        assert count is not None
+        return int.from_bytes(count)
 
     def _read_in_order(self, txn: Transaction) -> list[Row]:
         """Return the new rows. If that is all of them, `txn` records that later polls can skip their transactions."""

@@ -22,6 +22,19 @@ FAIRNESS_INTERVAL = 16
 decode_limit = msgspec.json.Decoder(Limit).decode
 
 
+class QueueSettings(msgspec.Struct):
+    """The result of the SQL function `fastcore.queue_settings`."""
+
+    lane_count: int
+    paused: set[str]
+    has_purges: bool
+    limits: dict[str, str]
+    """The JSON of each queue's limit, by queue name."""
+
+
+_decode_settings = msgspec.json.Decoder(QueueSettings).decode
+
+
 class Lane:
     """Represents the jobs of one queue that have the same priority, and caches when the next of them is due."""
 
@@ -79,17 +92,13 @@ class Lanes:
 
         This picks up the changes that other brokers have made.
         """
-        [(lane_count,)] = self._db.run("SELECT count(*) FROM fastcore.lanes")
-        if lane_count != len(self.by_id):  # Lanes are never deleted, so the same count means the same lanes.
+        settings = _decode_settings(self._db.run_binary("SELECT fastcore.queue_settings()", ()) or b"")
+        if settings.lane_count != len(self.by_id):  # Lanes are never deleted, so the same count means the same lanes.
             for id, queue, priority in self._db.run("SELECT id, queue, priority FROM fastcore.lanes"):
                 self._add(Lane(id, queue, priority, due=0))  # The time 0 makes the next fetch query the lane.
-        # To save a query, a row with NULL reports that a purge is in progress.
-        rows = self._db.run("SELECT name FROM fastcore.queues WHERE paused UNION SELECT NULL FROM fastcore.purges")
-        paused = {name for (name,) in rows if name is not None}
-        self.has_purges = (None,) in rows
-        # `substr` removes the prefix "queue:".
-        rows = self._db.run("SELECT substr(name, 7), rule FROM fastcore.limits WHERE name LIKE 'queue:%%'")
-        limits = {name: decode_limit(rule) for name, rule in rows}
+        paused = settings.paused
+        limits = {name: decode_limit(rule) for name, rule in settings.limits.items()}
+        self.has_purges = settings.has_purges
         resumed = self.paused - paused
         with_changed_limit = {name for name, limit in self.limits.items() if limits.get(name) != limit}
         self.paused = paused

@@ -64,7 +64,8 @@ class Maintenance:
         self._audit_at = self._inbox_at
         self._expire_at = self._inbox_at
         self._purge_at = self._inbox_at
-        self._clean_at = self._inbox_at
+        self._has_purges = False
+        """Whether purged jobs may remain. Discarding them is then due at once."""
         self._limit_cursor = ""
         """Name of the last rate or concurrency limit that `_sweep_limits` checked. The next sweep starts after it."""
         self._turn_cursor = ""
@@ -74,7 +75,9 @@ class Maintenance:
         """Return when maintenance is next due, in Unix milliseconds, or None if this broker is not the leader."""
         if self._membership.term is None:
             return None
-        due = min(self._inbox_at, self._sweep_at, self._audit_at, self._expire_at, self._purge_at, self._clean_at)
+        if self._has_purges:
+            return self._clock()
+        due = min(self._inbox_at, self._sweep_at, self._audit_at, self._expire_at, self._purge_at)
         return due if self._schedules.next_tick is None else min(due, self._schedules.next_tick)
 
     def run(self, now: int) -> None:
@@ -99,17 +102,13 @@ class Maintenance:
         if self._sweep_at <= now:
             self._sweep_at = now + SWEEP_MS
             self._schedules.refresh()
-            self._sweep_limits()
-            more_reservations = self._leases.expire_reservations(now)
-            more_workflows = self._maintain_workflows(now)
-            if more_reservations or more_workflows:
+            if self._sweep(now):
                 self._sweep_at = now
         if self._schedules.next_tick is not None and self._schedules.next_tick <= now:
             self._schedules.push_due(now)
-        if self._clean_at <= now:
-            self._clean_at = now + SWEEP_MS
-            if self._purges.clean_up(now):
-                self._clean_at = now
+        if self._has_purges:
+            self._has_purges = False  # After a failure, the next sweep starts this step again.
+            self._has_purges = self._purges.clean_up(now)
         if self._purge_at <= now:
             self._purge_at = now + PURGE_INTERVAL_MS
             more_dead_jobs = self._purge(now)
@@ -117,6 +116,16 @@ class Maintenance:
             more_receipts = self._committer.ids.prune(now)
             if more_dead_jobs or more_turns or more_receipts:
                 self._purge_at = now
+
+    def _sweep(self, now: int) -> bool:
+        """Run the steps that rarely have work, if one query finds any. Return whether more may remain."""
+        if self._db.run_binary("SELECT fastcore.needs_sweep($1)", [now.to_bytes(8)]) != b"\1":
+            return False
+        self._has_purges = True
+        self._sweep_limits()
+        more_reservations = self._leases.expire_reservations(now)
+        more_workflows = self._maintain_workflows(now)
+        return more_reservations or more_workflows
 
     def _sweep_limits(self) -> None:
         """Requeue jobs that were blocked by a rate or concurrency limit that now has capacity.

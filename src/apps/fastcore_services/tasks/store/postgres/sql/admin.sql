@@ -45,9 +45,12 @@ CREATE OR REPLACE VIEW fastcore.unpurged AS
 -- of the state WAITING or PARKED. This visits every job, so callers must limit how often they run it.
 CREATE OR REPLACE FUNCTION fastcore.count_jobs(now bigint)
 RETURNS TABLE (state "char", lane integer, due bigint, later bigint, oldest bigint)
-LANGUAGE sql STABLE
-SET jit = off SET enable_seqscan = off
+LANGUAGE plpgsql STABLE
+SET jit = off SET enable_seqscan = off SET plan_cache_mode = force_generic_plan
 AS $$
+#variable_conflict use_column
+BEGIN
+    RETURN QUERY
     SELECT :WAITING::"char", l.id, c.* FROM fastcore.lanes l LEFT JOIN fastcore.floors f ON f.lane = l.id, LATERAL (
         SELECT count(*) FILTER (WHERE run_at <= now), count(*) FILTER (WHERE run_at > now), min(run_at)
         FROM fastcore.unpurged WHERE state = :WAITING AND lane = l.id AND run_at >= coalesce(f.floor, 0)
@@ -66,8 +69,20 @@ AS $$
     SELECT :UNPARKED_EARLY, lane, 0, count(*), NULL FROM fastcore.unpurged
     WHERE state = :WAITING AND run_at > now AND run_at = unparked_at GROUP BY lane
     UNION ALL
-    SELECT :DEAD, 0, count(*), 0, NULL FROM fastcore.jobs WHERE state = :DEAD
-$$;
+    SELECT :DEAD, 0, count(*), 0, NULL FROM fastcore.jobs WHERE state = :DEAD;
+END $$;
+
+-- Return whether the leader's sweep may find work: parked jobs, expired leases, due workflows or purges.
+CREATE OR REPLACE FUNCTION fastcore.needs_sweep(now bigint) RETURNS boolean
+LANGUAGE plpgsql STABLE
+SET jit = off SET enable_seqscan = off SET plan_cache_mode = force_generic_plan
+AS $$
+BEGIN
+    RETURN fastcore.any_parked()
+        OR EXISTS (SELECT FROM fastcore.lease_timers WHERE until <= now)
+        OR EXISTS (SELECT FROM fastcore.workflows WHERE wake_at <= now)
+        OR EXISTS (SELECT FROM fastcore.purges);
+END $$;
 
 -- Add records, and delete those before `oldest` and all but the newest `max_rows`. Earlier calls have deleted
 -- everything up to `deleted`, whose dead rows are skipped. Return its new value.

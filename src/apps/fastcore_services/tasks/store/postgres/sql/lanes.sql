@@ -26,14 +26,31 @@ END $$;
 
 -- Return when the first job of each lane is due.
 CREATE OR REPLACE FUNCTION fastcore.next_due_times(lanes integer[]) RETURNS TABLE (lane integer, run_at bigint)
-LANGUAGE sql STABLE
-SET jit = off SET enable_seqscan = off
+LANGUAGE plpgsql STABLE
+SET jit = off SET enable_seqscan = off SET plan_cache_mode = force_generic_plan
 AS $$
-    SELECT l.id, (
+BEGIN
+    RETURN QUERY SELECT l.id, (
         SELECT w.run_at FROM fastcore.jobs w WHERE w.state = :WAITING AND w.lane = l.id AND w.run_at >= l.floor
         ORDER BY w.run_at LIMIT 1
-    ) FROM (SELECT id, fastcore.floor_of(id) AS floor FROM unnest(lanes) AS a (id) OFFSET 0) l
-$$;
+    ) FROM (SELECT id, fastcore.floor_of(id) AS floor FROM unnest(lanes) AS a (id) OFFSET 0) l;
+END $$;
+
+-- Return what brokers cache about the queues, as the JSON of `QueueSettings` in lanes.py.
+CREATE OR REPLACE FUNCTION fastcore.queue_settings() RETURNS json
+LANGUAGE plpgsql STABLE
+SET jit = off SET enable_seqscan = off
+AS $$
+BEGIN
+    RETURN json_build_object(
+        'lane_count', (SELECT count(*) FROM fastcore.lanes),
+        'paused', ARRAY(SELECT name FROM fastcore.queues WHERE paused),
+        'has_purges', EXISTS (SELECT FROM fastcore.purges),
+        -- `substr` removes the prefix "queue:".
+        'limits', (
+            SELECT coalesce(json_object_agg(substr(name, 7), rule), '{}') FROM fastcore.limits
+            WHERE name LIKE 'queue:%'));
+END $$;
 
 -- Advance the lanes' floors towards the last claimed job, but not past the first waiting job. Advance the floors
 -- of the tokens too, unless a claim is in progress, whose tokens are not visible yet.
