@@ -26,7 +26,7 @@ class Admission:
     def __call__(self, rows: list[JobRow], now: int) -> set[str]:
         # A job needs another statement if it has a limit (TAKEN), has expired, is unreadable, or must release its
         # unique key. The claim itself has started the others.
-        special = [row for row in rows if row.state == TAKEN or _needs_change(row.job, now)]
+        special = [row for row in rows if row.state == TAKEN or needs_change_to_start(row.job, now)]
         started = {row.job.jid for row in rows}
         if special:
             started -= {row.job.jid for row in special}
@@ -66,7 +66,8 @@ class Admission:
             return started
 
 
-def _needs_change(job: Job, now: int) -> bool:
+def needs_change_to_start(job: Job, now: int) -> bool:
+    """Return whether a job is unreadable, has expired, or must release its unique key, which no claim handles."""
     return bool(job.fault) or job.has_expired(now) or job.is_unique_until_start
 
 

@@ -2,7 +2,7 @@
 
 import contextlib
 from collections.abc import Iterator, Sequence
-from itertools import chain, islice, zip_longest
+from itertools import chain, count, islice, zip_longest
 from typing import Any
 
 import msgspec
@@ -86,8 +86,8 @@ class Claims:
 
         Stale entries are harmless, because the database checks the lease's fencing token.
         """
-        self._number = 0
-        """The sequence number of the latest job-leasing query."""
+        self._numbers = count(1)
+        """Yields the sequence numbers of the job-leasing queries."""
         self._uncertain: dict[int, UncertainClaim] = {}
         """Job-leasing queries whose results may have been lost with their connection, by query sequence number."""
 
@@ -97,12 +97,12 @@ class Claims:
         max_bytes = min(BATCH_BYTES_MAX, CLAIM_BYTES_MAX * len(fetches))
         now = max(request.now for request in requests)
         claimed: list[list[JobRow]] = [[] for _ in requests]
-        self._number += 1
+        claim_number = next(self._numbers)
         lost_results = self._db.lost_results
         partial_parks = self._limits.partial_parks
         try:
             for _ in range(ROUNDS_MAX):
-                may_find_more = self._claim_more(requests, claimed, now, max_bytes)
+                may_find_more = self._claim_more(requests, claimed, now, max_bytes, claim_number)
                 if not may_find_more:
                     break
                 # Stop if a limit's backlog was too large to park in one round. Parking the rest is slow, and meanwhile
@@ -110,26 +110,29 @@ class Claims:
                 if self._limits.partial_parks != partial_parks and any(claimed):
                     break
         except BaseException:  # The query may have leased jobs that no worker will receive.
-            self._mark_uncertain(delivered=set())
+            self._mark_uncertain(claim_number, delivered=set())
             raise
         if self._db.lost_results != lost_results:
             # A query was sent again, and its lost first attempt may have leased other jobs than these.
-            self._mark_uncertain(delivered={row.token for row in chain.from_iterable(claimed)})
-        # Cache the leases, so that a job's success can be recorded without reading its row.
+            self._mark_uncertain(claim_number, delivered={row.token for row in chain.from_iterable(claimed)})
         for row in chain.from_iterable(claimed):
-            job = row.job
-            if not job.linked and len(self.recent) < LEASED_JOBS_MAX:
-                self.recent[job.jid] = JobRow(trimmed(job), LEASED, row.run_at, row.token, row.worker, now, row.id)
+            self._cache_lease(row)
         self._raise_floors()
         results = iter(claimed)
         return [list(islice(results, len(fetch))) for fetch in fetches]
 
-    def _mark_uncertain(self, delivered: set[int]) -> None:
+    def _cache_lease(self, row: JobRow) -> None:
+        """Remember a new lease, so that the job's success can be recorded without reading its row."""
+        job = row.job
+        if not job.linked and len(self.recent) < LEASED_JOBS_MAX:
+            self.recent[job.jid] = JobRow(trimmed(job), LEASED, row.run_at, row.token, row.worker, row.claimed, row.id)
+
+    def _mark_uncertain(self, claim_number: int, delivered: set[int]) -> None:
         # A query's result was lost, so the database may have leased jobs that no worker will receive. Record the
         # fetch's sequence number, which `clean_up` uses to find and requeue those jobs. UNCERTAIN_MAX bounds memory use
         # during a long database outage, when every fetch fails.
         if len(self._uncertain) < UNCERTAIN_MAX:
-            self._uncertain[self._number] = UncertainClaim(delivered)
+            self._uncertain[claim_number] = UncertainClaim(delivered)
 
     def clean_up(self, now: int) -> None:
         """Requeue jobs that were leased but never sent to a worker, and evict old entries from the lease cache.
@@ -154,7 +157,9 @@ class Claims:
             if claim.until <= now:
                 del self._uncertain[number]
 
-    def _claim_more(self, requests: list[ClaimRequest], claimed: list[list[JobRow]], now: int, size: int) -> bool:
+    def _claim_more(
+        self, requests: list[ClaimRequest], claimed: list[list[JobRow]], now: int, size: int, claim_number: int
+    ) -> bool:
         """Lease jobs for the requests that have fewer than they asked for, and append them to `claimed`.
 
         `size` is the approximate maximum of their total bytes. Returns whether calling again may find more jobs.
@@ -172,8 +177,9 @@ class Claims:
             return False
         # A slot stands for one job to lease, and `slots[slot]` is the index of the request that receives it.
         wids = [requests[number].wid for number in slots]
+        served_epochs = {wid: epochs[wid] for wid in dict.fromkeys(wids)}
         try:
-            rows = self._execute_claim(wids, {wid: epochs[wid] for wid in dict.fromkeys(wids)}, parts, now, size)
+            rows = self._execute_claim(wids, served_epochs, parts, now, size, claim_number)
         except ConflictError as rejected:
             # The database names the workers that must not get jobs, as "EPOCH WID". Try again without their requests.
             for request in requests:
@@ -236,7 +242,7 @@ class Claims:
             is_first = False
 
     def _execute_claim(
-        self, workers: list[str], epochs: dict[str, int], parts: list[dict[str, Any]], now: int, size: int
+        self, workers: list[str], epochs: dict[str, int], parts: list[dict[str, Any]], now: int, size: int, number: int
     ) -> list[tuple[int, JobRow]]:
         """Lease jobs with the SQL function `fastcore.claim`, and return (index into `workers`, row) for each job.
 
@@ -250,7 +256,7 @@ class Claims:
         owners = b"".join(map(positions.__getitem__, workers))
         rows = self._db.run(
             "SELECT * FROM fastcore.claim(%s::bytea, %s, %s, %s, %s, %s, %s)",
-            (owners, _encode(parts).decode(), now, self._membership.id, size, _encode(epochs).decode(), self._number),
+            (owners, _encode(parts).decode(), now, self._membership.id, size, _encode(epochs).decode(), number),
         )
         claimed: list[tuple[int, JobRow]] = []
         for slot, lane_id, run_at, id, jid, token, state, packed in rows:
@@ -261,14 +267,18 @@ class Claims:
             lane.update_due(run_at, versions.get(lane_id, lane.version))
             # A row without a job only reports when its lane is next due.
             if jid is not None:
-                self._claimed_from.add(lane)
-                lane.claimed += 1
-                lane.claimed_until = max(lane.claimed_until, run_at)
+                self._count_claimed(lane, run_at)
                 job = decode_job(jid, packed, state, run_at)
                 row = JobRow(job, state, run_at, token, workers[slot], now, id, lane_id)
                 claimed.append((slot, row))
         claimed.sort(key=lambda pair: pair[0])  # By slot.
         return claimed
+
+    def _count_claimed(self, lane: Lane, run_at: int) -> None:
+        """Count a job towards the next `_raise_floors`."""
+        self._claimed_from.add(lane)
+        lane.claimed += 1
+        lane.claimed_until = max(lane.claimed_until, run_at)
 
     def _raise_floors(self) -> None:
         """Move the start of the index scans forward in the lanes that have yielded FLOOR_UPDATE_JOBS jobs."""
