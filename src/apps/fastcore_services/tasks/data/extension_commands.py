@@ -20,7 +20,7 @@ from fastcore_services.tasks.data.connection import ClientConnection
 from fastcore_services.tasks.data.context import CommandContext, CommandHandler
 from fastcore_services.tasks.data.faktory_commands import push_reply
 from fastcore_services.tasks.data.protocol import OK, BadRequestError, JsonReader
-from fastcore_services.tasks.data.replies import DeferredReply, Reply, fetching_worker, require_worker
+from fastcore_services.tasks.data.replies import DeferredReply, Reply, fetching_worker, is_superseded, require_worker
 from fastcore_services.tasks.data.watches import LOOKUPS_MAX, REPLY_BYTES
 from fastcore_services.tasks.store.interface import JobStore, RejectedError, Track
 from fastcore_services.tasks.store.round_robin import WEIGHT_MAX
@@ -117,8 +117,7 @@ def fetch(context: CommandContext, client: ClientConnection, rest: bytes, now: i
             rotation = context.round_robin({queue: weights.get(queue, 1) for queue in queues})
 
     def poll(now: int) -> bytes | None:
-        # Send no jobs on this connection if the worker has replaced it with a newer one.
-        if 0 < client.epoch < worker.epoch:  # The epoch is 0 if the client does not number its connections.
+        if is_superseded(client, worker):
             return None
         if rotation is None:
             found = context.store.claim(worker, queues, request.n, now)
@@ -128,8 +127,12 @@ def fetch(context: CommandContext, client: ClientConnection, rest: bytes, now: i
 
     reply = poll(now)
     if reply is None and request.wait and not worker.quiet:
-        return DeferredReply(request.wait, poll, protocol.bulk(b"[]"), queues)
+        return DeferredReply(request.wait, poll, protocol.bulk(b"[]"), queues, encode_job=_encode_only_job)
     return reply or protocol.bulk(b"[]")
+
+
+def _encode_only_job(job_json: bytes) -> bytes:
+    return protocol.bulk_array([job_json])
 
 
 def report(context: CommandContext, client: ClientConnection, rest: bytes, now: int) -> bytes:

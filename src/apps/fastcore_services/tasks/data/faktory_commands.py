@@ -148,7 +148,7 @@ def deferred_fetch(store: JobStore, worker: Worker, queues: tuple[str, ...]) -> 
         found = store.claim(worker, queues, 1, now)
         return protocol.bulk(found[0]) if found else None
 
-    return DeferredReply(FETCH_SECONDS, poll, protocol.bulk(None), queues)
+    return DeferredReply(FETCH_SECONDS, poll, protocol.bulk(None), queues, encode_job=protocol.bulk)
 
 
 def ack(context: CommandContext, client: ClientConnection, rest: bytes, now: int) -> bytes:

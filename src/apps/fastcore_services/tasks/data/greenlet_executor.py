@@ -9,6 +9,7 @@ import logging
 import time
 from collections.abc import Callable
 from contextlib import nullcontext
+from functools import partial
 from typing import Any
 
 import gevent
@@ -17,14 +18,16 @@ import gevent.event
 from fastcore_services.common.runtime import background
 from fastcore_services.common.runtime.time_slice import TimeSlice
 from fastcore_services.tasks.core.reports import Released, Report
+from fastcore_services.tasks.core.workers import ANONYMOUS
 from fastcore_services.tasks.data import batching, protocol
 from fastcore_services.tasks.data.connection import ClientConnection
 from fastcore_services.tasks.data.dispatch import Dispatcher
-from fastcore_services.tasks.data.replies import DeferredReply, leases_in
+from fastcore_services.tasks.data.replies import DeferredReply, is_superseded, leases_in
 from fastcore_services.tasks.data.waiters import Waiter, WaiterRegistry
 from fastcore_services.tasks.store.interface import (
     DATABASE_BLOCKED,
     DATABASE_UNAVAILABLE,
+    BlockedFetch,
     JobStore,
     StoreUnavailableError,
 )
@@ -68,6 +71,7 @@ class GreenletExecutor:
 
     def start(self) -> None:
         self._store.on_change = self.wake
+        self._store.reserve_fetch = self._reserve_fetch
         self._spawn(None, background.run_restarting, self._tick_forever)
         self._spawn(None, background.run_restarting, self._poll_forever)
 
@@ -261,6 +265,26 @@ class GreenletExecutor:
         elif waiter.is_outdated:
             waiter.is_outdated = False
             self._start_poll(waiter)
+
+    def _reserve_fetch(self, queue: str) -> BlockedFetch | None:
+        """Take the oldest fetch that is blocked on `queue`. It counts as being polled until the store finishes it."""
+        if self._stopping:
+            return None
+        for waiter in self._waiters.for_queue(queue):
+            worker = waiter.client.worker or ANONYMOUS
+            if not waiter.is_polling and not is_superseded(waiter.client, worker):
+                waiter.is_polling = True
+                return BlockedFetch(worker, waiter.deferred.queues, partial(self._finish_fetch, waiter))
+        return None
+
+    def _finish_fetch(self, waiter: Waiter, job_json: bytes | None) -> None:
+        if job_json is None:
+            waiter.is_polling = False
+            self._start_poll(waiter)  # The request may have missed a job or its timeout while it was reserved.
+            return
+        encode_job = waiter.deferred.encode_job
+        assert encode_job is not None  # Only fetches wait on queues.
+        self._spawn(waiter.client, self._resume, waiter, encode_job(job_json))
 
     def _resume(self, waiter: Waiter, reply: bytes) -> None:
         self._waiters.remove(waiter.client)

@@ -28,6 +28,8 @@ class DeferredReply(Struct, frozen=True, eq=False):
     """Ids of the jobs or workflows that the blocked request waits for. The request is retried when one ends."""
     is_watch: bool = False
     """Whether the request waits for the connection's watched jobs. It times out as soon as another request arrives."""
+    encode_job: Callable[[bytes], bytes] | None = None
+    """For a fetch, returns the reply that delivers one job which the store has leased without a call of `poll`."""
 
 
 Reply = bytes | DeferredReply
@@ -82,3 +84,8 @@ def fetching_worker(client: ClientConnection, queues: Sequence[str]) -> Worker:
         raise BadRequestError(f"FETCH must name at most {QUEUES_MAX} queues")
     client.has_fetched = True
     return client.worker or ANONYMOUS
+
+
+def is_superseded(client: ClientConnection, worker: Worker) -> bool:
+    """Return whether the worker has replaced this connection with a newer one, so that it must get no jobs."""
+    return 0 < client.epoch < worker.epoch  # The epoch is 0 if the client does not number its connections.

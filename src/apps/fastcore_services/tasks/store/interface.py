@@ -259,6 +259,15 @@ class WorkflowPage(Struct):
     """Cursor of the next page, or None after the last page."""
 
 
+class BlockedFetch(Struct):
+    """A worker's blocked request for jobs, which the server has reserved for the store until it calls `finish`."""
+
+    worker: Worker
+    queues: tuple[str, ...]
+    finish: Callable[[bytes | None], None]
+    """Takes the JSON of a job that was leased to `worker`, or None to let the request go on waiting."""
+
+
 class JobStore(Protocol):
     """Durable storage for jobs, leases, workflows and schedules."""
 
@@ -269,6 +278,8 @@ class JobStore(Protocol):
     """Whether methods block on a remote database. If so, each caller needs its own greenlet."""
     on_change: Callable[[], None]
     """A callback that the store calls to wake waiting clients when a job may have become available or has ended."""
+    reserve_fetch: Callable[[str], BlockedFetch | None]
+    """A callback with which a remote store takes a fetch that is blocked on a queue, to hand it a new job directly."""
     ended: set[str]
     """Ids of jobs and workflows that have just ended.
 

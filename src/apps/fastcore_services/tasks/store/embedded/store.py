@@ -87,6 +87,7 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
             raise StoreUnavailableError(moved.describe())
         super().__init__(db, MemoryState(db, rules or StoreRules(), now), now, rng)
         self.on_change = lambda: None  # Never called, because no other process changes this store.
+        self.reserve_fetch = lambda queue: None  # Never called, because only a remote store hands jobs over.
         self._intake = self._open_intake()
         self.workers = self._memory.workers
         self.ended = self._memory.ended

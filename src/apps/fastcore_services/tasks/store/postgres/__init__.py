@@ -6,7 +6,8 @@ order in which their calls arrive. tests/tasks/support/postgres_invariants.py ch
 
 Jobs:
 
-- A job is one row, so all brokers agree on its state. Only the claim of a WAITING job starts a lease.
+- A job is one row, so all brokers agree on its state. A lease starts with the claim of a WAITING job, or with the
+  insertion of a job that a blocked fetch would have claimed next. Such a handover counts as a claim in the rules below.
 - Concurrency control is optimistic. Python decides from rows that it has read without locks, and each change carries
   its preconditions (see `changes.py`). If one no longer holds, nothing changes, and the caller reads again.
 - Each statement is one transaction, so a stalled broker holds no lock, and a change is durable when its call returns.

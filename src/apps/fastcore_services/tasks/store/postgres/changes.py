@@ -1,6 +1,6 @@
 """Conditional changes to jobs, batched into calls of the SQL function `fastcore.change`."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from itertools import compress
 from typing import Any
 
@@ -63,6 +63,10 @@ class Push(Struct, omit_defaults=True):
     state: str
     job: bytes
     limited: str | None = None
+
+    def binary_values(self) -> tuple[bytes, bytes, bytes, bytes]:
+        """Return the arguments of `fastcore.insert_job` in PostgreSQL's binary format. The id must be ASCII."""
+        return self.jid.encode(), self.lane.to_bytes(4), self.run_at.to_bytes(8), self.job
 
 
 class Change(Struct):
@@ -140,6 +144,8 @@ class Outcome(Struct):
     """The error for each new job that the database rejected, by job id."""
     limits: list[str]
     """Names of the rate and concurrency limits whose settings were changed."""
+    is_handed_over: bool = False
+    """Whether the change's only job has gone straight to a worker, so that it does not wait in its queue."""
 
 
 class ChangeWriter:
@@ -148,6 +154,10 @@ class ChangeWriter:
     def __init__(self, db: ConnectionPool):
         self._db = db
         self._apply_batched = CallBatcher(self._apply_batch)
+        self.hand_over: Callable[[Push], bool] = lambda push: False
+        """Tries to insert a job with a lease for a waiting worker. It is offered only the pushes that are alone in
+        their batch, because those of a larger batch already share their commit and their claim.
+        """
 
     def apply(self, change: Change) -> Outcome:
         """Commit `change`. Raise ConflictError if rows that it depends on were modified after the caller read them."""
@@ -244,8 +254,9 @@ class ChangeWriter:
 
     def _insert_job(self, push: Push) -> Outcome:
         """Insert a job that has no options that concern other rows. A producer's latency depends on this call."""
-        values = push.jid.encode(), push.lane.to_bytes(4), push.run_at.to_bytes(8), push.job
-        if self._db.run_binary("SELECT fastcore.insert_job($1, $2, $3, $4)", values) == b"\1":
+        if self.hand_over(push):
+            return Outcome({}, [], is_handed_over=True)
+        if self._db.run_binary("SELECT fastcore.insert_job($1, $2, $3, $4)", push.binary_values()) == b"\1":
             return Outcome({}, [])
         return Outcome({push.jid: _id_taken()}, [])
 

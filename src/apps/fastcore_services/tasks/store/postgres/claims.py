@@ -1,6 +1,7 @@
 """Leases jobs to workers. Concurrent fetches share one SQL statement, even if they name different queues."""
 
 import contextlib
+import struct
 from collections.abc import Iterator, Sequence
 from itertools import chain, count, islice, zip_longest
 from typing import Any
@@ -9,11 +10,14 @@ import msgspec
 from msgspec import Struct
 
 from fastcore_services.tasks.core.finished import trimmed
+from fastcore_services.tasks.core.job import Job
 from fastcore_services.tasks.core.lifecycle import LEASED
+from fastcore_services.tasks.core.workers import Worker
 from fastcore_services.tasks.store.history import LEASED_JOBS_MAX
 from fastcore_services.tasks.store.interface import CLAIM_BYTES_MAX, StoreUnavailableError
 from fastcore_services.tasks.store.postgres.admission import Admission
 from fastcore_services.tasks.store.postgres.batching import CallBatcher
+from fastcore_services.tasks.store.postgres.changes import Push
 from fastcore_services.tasks.store.postgres.committer import Committer
 from fastcore_services.tasks.store.postgres.lanes import Lane, Lanes
 from fastcore_services.tasks.store.postgres.leases import Leases
@@ -38,6 +42,7 @@ SERVER_MS = 20_000
 UNCERTAIN_MAX = 10_000
 
 _encode = msgspec.json.Encoder().encode
+_LEASE = struct.Struct(">qq")  # The result of `fastcore.insert_leased_job`.
 
 
 class ClaimRequest(Struct):
@@ -120,6 +125,37 @@ class Claims:
         self._raise_floors()
         results = iter(claimed)
         return [list(islice(results, len(fetch))) for fetch in fetches]
+
+    def insert_leased(self, push: Push, job: Job, worker: Worker, now: int) -> JobRow | None:
+        """Insert a new job with a lease for `worker`, and return its row.
+
+        Returns None, and inserts nothing, unless the database confirms that a claim would have chosen this job next.
+        """
+        claim_number = next(self._numbers)
+        lost_results = self._db.lost_results
+        values = (
+            *push.binary_values(),
+            worker.wid.encode(),
+            worker.epoch.to_bytes(8),
+            now.to_bytes(8),
+            self._membership.id.to_bytes(4),
+            claim_number.to_bytes(8),
+        )
+        try:
+            lease = self._db.run_binary("SELECT fastcore.insert_leased_job($1, $2, $3, $4, $5, $6, $7, $8, $9)", values)
+        except BaseException:
+            self._mark_uncertain(claim_number, delivered=set())
+            raise
+        if lease is None:
+            if self._db.lost_results != lost_results:  # The lost first attempt may have inserted the job.
+                self._mark_uncertain(claim_number, delivered=set())
+            return None
+        id, token = _LEASE.unpack(lease)
+        row = JobRow(job, LEASED, push.run_at, token, worker.wid, now, id, push.lane)
+        self._cache_lease(row)
+        self._count_claimed(self._lanes.by_id[push.lane], push.run_at)
+        self._raise_floors()
+        return row
 
     def _cache_lease(self, row: JobRow) -> None:
         """Remember a new lease, so that the job's success can be recorded without reading its row."""

@@ -56,7 +56,7 @@ class Committer:
         self._rules = rules
         self._rng = rng
         self._notify = notify
-        self._changes = ChangeWriter(db)
+        self.changes = ChangeWriter(db)
         self.ids = JobIds(db)
         self.counters = QueueCounters()
         self.history_table = HistoryTable(db, rules.history_max)
@@ -83,7 +83,7 @@ class Committer:
 
     def _commit(self, txn: Transaction) -> Outcome:
         try:
-            outcome = self._changes.apply(txn.change)
+            outcome = self.changes.apply(txn.change)
         except ConflictError as conflict:
             # The name "id JID" means that a step's id is in use. The next attempt looks up what holds it.
             self.ids.suspected.update(jid for jid in txn.change.required if f"id {jid}" in conflict.names)
@@ -106,9 +106,10 @@ class Committer:
         self.ended.update(txn.ended)
         self.counters.record(txn.attempts, txn.now)
         self.history.add(txn.endings, txn.now)
-        self._lanes.expect(txn.awaited)
-        if txn.awaited or txn.ended:
-            self._notify(txn.awaited, txn.ended)
+        awaited = [] if outcome.is_handed_over else txn.awaited
+        self._lanes.expect(awaited)
+        if awaited or txn.ended:
+            self._notify(awaited, txn.ended)
         self.reopen(txn.reopened.union(outcome.limits), txn.now)
 
     def reopen(self, limits: Iterable[str], now: int) -> None:

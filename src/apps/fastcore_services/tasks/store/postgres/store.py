@@ -19,6 +19,7 @@ from fastcore_services.tasks.core.reports import Done, JobReport, Report
 from fastcore_services.tasks.core.timestamps import format_time, now_ms
 from fastcore_services.tasks.core.workers import ANONYMOUS, Worker
 from fastcore_services.tasks.store.interface import (
+    BlockedFetch,
     RejectedError,
     StoreRules,
     StoreUnavailableError,
@@ -27,8 +28,9 @@ from fastcore_services.tasks.store.interface import (
     too_many_jobs,
 )
 from fastcore_services.tasks.store.postgres.admin import AdminMixin
+from fastcore_services.tasks.store.postgres.admission import needs_change_to_start
 from fastcore_services.tasks.store.postgres.cancellations import Cancellations
-from fastcore_services.tasks.store.postgres.changes import ID_TAKEN
+from fastcore_services.tasks.store.postgres.changes import ID_TAKEN, Push
 from fastcore_services.tasks.store.postgres.claims import ClaimRequest, Claims
 from fastcore_services.tasks.store.postgres.inbox import Inbox
 from fastcore_services.tasks.store.postgres.leases import Leases
@@ -38,7 +40,7 @@ from fastcore_services.tasks.store.postgres.migrations import migrate
 from fastcore_services.tasks.store.postgres.option_rules import store_option_rules
 from fastcore_services.tasks.store.postgres.pool import ConflictError, ConnectionPool
 from fastcore_services.tasks.store.postgres.retired_batches import retire_batches
-from fastcore_services.tasks.store.postgres.rows import JobRow, encode_job
+from fastcore_services.tasks.store.postgres.rows import JobRow, decode_job, encode_job
 from fastcore_services.tasks.store.postgres.schedules import Schedules
 from fastcore_services.tasks.store.postgres.sessions import check_accepted
 from fastcore_services.tasks.store.postgres.wakeups import Notification, Wakeups
@@ -112,6 +114,8 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
         parts = self._leases, self._inbox, self._schedules, self._purges
         self._maintenance = Maintenance(db, self._committer, *parts, membership, self._rules, clock)
         self.on_change: Callable[[], None] = lambda: None
+        self.reserve_fetch: Callable[[str], BlockedFetch | None] = lambda queue: None
+        self._committer.changes.hand_over = self._hand_over
         self._awaited: dict[str, int] = {}
         """When a worker last waited on each queue."""
         self._poll_at = clock()
@@ -406,10 +410,49 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
         self._sessions.touch(worker, now, force=has_new_queues)
         # Write the worker's heartbeat first. Otherwise the leader broker could consider it dead and requeue the new
         # jobs.
-        if not worker.recorded or now - worker.recorded > worker.timeout // 2:
+        if _needs_heartbeat(worker, now):
             self._sessions.flush()
         # Stop a worker whose id the database cannot store. It would fail the query that serves other workers too.
         check_accepted(worker)
+
+    def _hand_over(self, push: Push) -> bool:
+        """Insert a new job with a lease for a blocked fetch, and return whether that was done.
+
+        This saves the claim and its commit. It is done only if the fetch would have claimed this job next anyway.
+        """
+        queue = self._lanes.by_id[push.lane].queue
+        now = self._clock()
+        if push.run_at > now or queue in self._lanes.paused or queue in self._lanes.limits:
+            return False
+        fetch = self.reserve_fetch(queue)
+        if fetch is None:
+            return False
+        job_json = None
+        try:
+            job_json = self._insert_for(fetch, push, now)
+        finally:
+            fetch.finish(job_json)
+        return job_json is not None
+
+    def _insert_for(self, fetch: BlockedFetch, push: Push, now: int) -> bytes | None:
+        """Insert a job with a lease for `fetch`, and return its JSON. Return None if it must go through its queue."""
+        worker = fetch.worker
+        if worker.quiet or not worker.wid.isascii():  # Other text depends on the connection's encoding.
+            return None
+        if worker is not ANONYMOUS and (worker.rejection or _needs_heartbeat(worker, now)):
+            return None
+        # The database checks only the job's own lane. As for a claim, the cache says which others may come first.
+        due = self._lanes.next_due(fetch.queues)
+        if due is not None and due <= now:
+            return None
+        job = decode_job(push.jid, push.job, push.state, push.run_at)
+        if needs_change_to_start(job, now):
+            return None
+        row = self._claims.insert_leased(push, job, worker, now)
+        if row is None:
+            return None
+        self.counters.started(job.queue, now - row.run_at)
+        return job.to_wire(row.token)
 
     def report(self, worker: Worker | None, report: Report, now: int) -> dict[str, RejectedError]:
         """Record job outcomes. Return the error for each job whose lease has been lost."""
@@ -629,3 +672,8 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
             self._history.flush(self._clock())
             self._membership.leave()
         self._db.close()
+
+
+def _needs_heartbeat(worker: Worker, now: int) -> bool:
+    """Return whether the worker's stored heartbeat is too old for it to be given jobs."""
+    return not worker.recorded or now - worker.recorded > worker.timeout // 2

@@ -117,3 +117,47 @@ BEGIN
         END LOOP;
     END LOOP;
 END $$;
+
+-- Insert a due job with a lease for a worker, like `insert_job` and then `claim`, but with one write and one commit.
+-- Return the row's id and its token, in eight bytes each.
+--
+-- Return NULL, without a change, if the id is in use or `claim` would not simply lease this job: an older one is due,
+-- the queue is paused or limited, or the worker is fenced. The job itself must have no limit and no fairness key.
+CREATE OR REPLACE FUNCTION fastcore.insert_leased_job(
+    a_jid text, a_lane integer, a_run_at bigint, a_job bytea,
+    a_wid text, an_epoch bigint, now bigint, broker_id integer, a_number bigint
+)
+RETURNS bytea
+LANGUAGE plpgsql
+SET jit = off SET enable_seqscan = off SET plan_cache_mode = force_generic_plan
+AS $$
+DECLARE
+    -- The initializers are explained in `insert_job`. FLOORS_LOCK is not needed, because no job begins to wait.
+    locked text := pg_advisory_xact_lock_shared(fastcore.lock_key(), :CLAIMS_LOCK);
+    lease bytea;
+BEGIN
+    INSERT INTO fastcore.jobs (id, run_at, lane, state, jid, job, token, worker, claimed, broker, claim_number)
+    SELECT nextval('fastcore.arrivals'), a_run_at, a_lane, :LEASED, a_jid, a_job,
+        nextval('fastcore.tokens'), a_wid, now, broker_id, a_number
+    FROM fastcore.lanes l
+    WHERE l.id = a_lane
+        AND (SELECT q.paused FROM fastcore.queues q WHERE q.name = l.queue) IS NOT TRUE
+        AND (SELECT true FROM fastcore.limits r WHERE r.name = 'queue:' || l.queue) IS NULL
+        AND (SELECT fastcore.is_fenced(w, an_epoch) FROM fastcore.workers w WHERE w.wid = a_wid) IS NOT TRUE
+        AND (
+            SELECT w.run_at FROM fastcore.jobs w
+            WHERE w.state = :WAITING AND w.lane = a_lane
+                AND w.run_at BETWEEN coalesce((SELECT floor FROM fastcore.floors WHERE lane = a_lane), 0) AND now
+            ORDER BY w.run_at LIMIT 1) IS NULL
+    ON CONFLICT (jid) DO NOTHING
+    RETURNING int8send(id) || int8send(token) INTO lease;
+    IF NOT FOUND THEN
+        RETURN NULL;
+    END IF;
+    PERFORM FROM fastcore.held_ids WHERE id = a_jid;
+    IF FOUND THEN
+        DELETE FROM fastcore.jobs WHERE jid = a_jid;
+        RETURN NULL;
+    END IF;
+    RETURN lease;
+END $$;
