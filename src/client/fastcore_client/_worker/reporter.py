@@ -1,7 +1,8 @@
 """The thread that reports job outcomes to the broker.
 
 Outcomes that arrive during a request are batched into the next one, so batching adds no delay at low load. Each request
-costs the broker a disk sync, so during a backlog there is also a short pause between them.
+costs the broker a disk sync, so during a backlog there is also a short pause between them. Successes for which nothing
+waits are collected for longer. A job's slot is free as soon as its outcome is queued here.
 """
 
 import logging
@@ -22,6 +23,7 @@ from fastcore_client._worker.job_table import DONE, ENDED, FREE, QUEUED
 from fastcore_client._worker.prefetch import Prefetch
 from fastcore_client.client import Client
 from fastcore_client.commands import FRAME_BYTES, from_json
+from fastcore_client.context import streaming_contexts
 from fastcore_client.errors import RejectedError, TooLargeError, UnavailableError
 from fastcore_client.outcome import Done, Failed, Outcome, Released
 
@@ -32,6 +34,7 @@ KINDS = {Done: ("done", 0), Failed: ("failed", 1), Released: ("released", 2)}
 RETRY_DELAY = 1.0  # Seconds to wait before resending job outcomes after the broker has rejected the request.
 SLOW_SECONDS = 3.0  # A report that takes longer is logged.
 GATHER_SECONDS = 0.005  # The pause after a report while fetched jobs are waiting to start.
+DEFER_SECONDS = 0.05  # The pause after a report while only outcomes that can wait are queued.
 
 FinishedJob = tuple[int, Outcome, float]
 """A job's table index, outcome and run time in seconds."""
@@ -51,6 +54,13 @@ class Reporter:
         self._steps: deque[step_delivery.StepKey] = deque()
         self._wake = threading.Event()
         self._waiting = False
+        self._deferring = False
+        self._is_urgent = False
+        """Whether `_pending` may have an outcome that cannot wait. It is set after that was added, and is reset before
+        the outcomes are taken, so it can only be true too often.
+        """
+        self._next_report_at = 0.0
+        """The monotonic time until which outcomes that can wait are collected."""
         self._stopping = False
         self._thread = critical_thread(self._run, "reporter")
         self._thread.start()
@@ -61,9 +71,19 @@ class Reporter:
         # If this process dies now, the supervisor can report a success without a result from the state DONE alone.
         is_plain_success = type(outcome) is Done and outcome.result is None
         self._states[index] = DONE if is_plain_success else ENDED
+        can_wait = is_plain_success and self._can_report_later(index, outcome)
         self._pending.append((index, outcome, seconds))
-        if self._waiting:
+        if not can_wait:
+            self._is_urgent = True
+        if self._waiting or (self._deferring and not can_wait):
             self._wake.set()
+
+    def _can_report_later(self, index: int, outcome: Outcome) -> bool:
+        """Return whether nothing waits for a job's success, neither in the broker nor at the end of its stream."""
+        job = self._inflight.jobs[index]
+        if job is None or "report_later" not in job.custom:
+            return False
+        return (outcome.jid, outcome.token) not in streaming_contexts
 
     def put_steps(self, outcome: Outcome) -> None:
         """Queue the finished steps that the attempt with this outcome has left unsent. Thread-safe."""
@@ -80,19 +100,30 @@ class Reporter:
     def _run(self) -> None:
         """Send the queued steps and outcomes, until `finish` has been called and nothing is left."""
         while True:
+            self._defer()
             is_last_round = self._stopping  # Nothing is queued after this is set.
+            self._is_urgent = False
             finished = [self._pending.popleft() for _ in range(len(self._pending))]
             # An attempt's steps are queued before its outcome, and must be stored before that requeues the job.
             while self._steps:
                 self._send_step(self._steps.popleft())
             if finished:
                 self._send(finished)
+                self._next_report_at = time.monotonic() + DEFER_SECONDS
                 self._gather()
             elif is_last_round:
                 self._log.flush()
                 return
             else:
                 self._wait()
+
+    def _defer(self) -> None:
+        """Let outcomes that can wait share a report. Any other outcome, a finished step or `finish` ends the pause."""
+        self._deferring = True
+        self._wake.clear()
+        if self._pending and not self._is_urgent and not self._steps and not self._stopping:
+            self._wake.wait(max(0.0, self._next_report_at - time.monotonic()))
+        self._deferring = False
 
     def _gather(self) -> None:
         """Let the next batch grow if more outcomes will follow soon. A finished step or `finish` ends the pause."""

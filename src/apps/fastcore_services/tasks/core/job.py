@@ -41,7 +41,7 @@ class InvalidJobError(ValueError):
 
 
 DEFAULT_OPTIONS = Custom()
-BROKER_OPTIONS = ("fencing_token",)
+BROKER_OPTIONS = ("fencing_token", "report_later")
 """The fields of `custom` that the broker sets. They are removed from the producer's JSON."""
 RESERVED_OPTIONS = (*Custom.__struct_encode_fields__, *BROKER_OPTIONS)
 """The fields of `custom` that cannot be stored without a look at their values."""
@@ -186,19 +186,23 @@ class Job(Struct, array_like=True, gc=False):
         lines = int(lines_json)
         return lines if 0 < lines < BACKTRACE_MAX else BACKTRACE_MAX
 
-    def to_wire(self, token: int) -> bytes:
-        """Return the JSON to send to a worker, including the lease's fencing `token`."""
+    def to_wire(self, token: int, report_later: bool = False) -> bytes:
+        """Return the JSON to send to a worker, including the lease's fencing `token`.
+
+        `report_later` tells the worker that nothing waits for the job's success, so that its report need not hurry.
+        """
         # The JSON is assembled by hand, so that the producer's fields reach the worker byte for byte.
         retry_fields = b"" if self.failure is None else b',"failure":' + to_json(self._failure_for_worker())
         if self.checkpoints:
             retry_fields += b',"checkpoints":' + to_json([checkpoint.to_wire() for checkpoint in self.checkpoints])
-        return b'{%b,%b%b,"custom":{%b%b%b"fencing_token":%d}}' % (
+        return b'{%b,%b%b,"custom":{%b%b%b%b"fencing_token":%d}}' % (
             self.members,
             _encode_times(self.created, self.enqueued),
             retry_fields,
             self.custom,
             b"," if self.custom else b"",
             b'"redelivered":true,' if self.redelivered else b"",
+            b'"report_later":true,' if report_later else b"",
             token,
         )
 

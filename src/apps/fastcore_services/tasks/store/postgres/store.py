@@ -452,7 +452,8 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
         if row is None:
             return None
         self.counters.started(job.queue, now - row.run_at)
-        return job.to_wire(row.token)
+        # The job is no step and has no limit, nor has its queue. Only a linked one can be awaited or hold a key.
+        return job.to_wire(row.token, report_later=not job.linked)
 
     def report(self, worker: Worker | None, report: Report, now: int) -> dict[str, RejectedError]:
         """Record job outcomes. Return the error for each job whose lease has been lost."""
