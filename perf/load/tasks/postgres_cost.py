@@ -110,20 +110,20 @@ class Deployment:
             subprocess.run([*contender.producer, "install"], env=os.environ | self._environ, check=True)
 
     def send(self, mode: str, amount: float) -> int:
-        """Run the producer in one of its modes, and return the number of jobs that it has enqueued.
+        """Run the producer in one of its modes, and return the number of jobs that it enqueued after its warm-up.
 
-        The count of `database_seconds` starts again when the producer has loaded.
+        The count of `database_seconds` also starts at that point.
         """
         command = [*self.contender.producer, mode, str(amount)]
         with subprocess.Popen(command, env=os.environ | self._environ, stdout=subprocess.PIPE) as producer:
             assert producer.stdout is not None
-            producer.stdout.readline()
+            warmup_jobs = producer.stdout.readline()
             self.reset_database_seconds()
             output = producer.stdout.read()
         if producer.returncode:
             raise subprocess.CalledProcessError(producer.returncode, command)
         jobs = int(output)
-        self.sent += jobs
+        self.sent += int(warmup_jobs) + jobs
         return jobs
 
     @contextmanager
@@ -176,7 +176,7 @@ def measure_steady(deployment: Deployment, seconds: float) -> Results:
     jobs = deployment.send("steady", seconds)
     deployment.wait_until_completed()
     used = deployment.database_seconds()
-    delays = sorted(deployment.delays_ms()[1 - jobs :])  # The first job's delay includes the producer's connecting.
+    delays = sorted(deployment.delays_ms()[-jobs:])
     return {
         CPU_PER_JOB: used / jobs * 1e6,
         "ms until the start, p50": delays[len(delays) // 2],
@@ -214,9 +214,7 @@ def measure(server: PostgresServer, names: list[str], seconds: float, contender:
     found = {}
     with ExitStack() as stack:
         deployment = Deployment(contender, server, stack)
-        deployment.send("fill", 1)
         with deployment.worker() as worker:
-            deployment.wait_until_completed()
             deployment.send("steady", WARMUP_SECONDS)
             deployment.wait_until_completed()
             if "idle" in names:

@@ -6,14 +6,15 @@ usage: python -m perf.load.tasks.noop.with_timestamps MODE AMOUNT
   transactional SECONDS   Commit one job after another on one connection to the database TASKS_DATABASE.
   fill JOBS               Enqueue the jobs in bulk.
 
-Each prints a line when it has loaded, and the number of jobs at the end. The worker writes each delay, in nanoseconds,
-as a line of the file that TASKS_RAN names with the suffix ".delays".
+Each prints the number of jobs in its warm-up when that has ended, and finally the number of the others. The worker
+writes each delay, in nanoseconds, as a line of the file that TASKS_RAN names with the suffix ".delays".
 """
 
 import os
 import sys
 import threading
 import time
+from collections.abc import Callable
 from pathlib import Path
 
 import psycopg
@@ -22,6 +23,8 @@ from fastcore_client import App
 from perf.load.tasks.noop import record_start
 
 STEADY_RATE = 200
+WARMUP_JOBS = 20
+WARMUP_PAUSE = 0.015
 
 app = App(os.environ["TASKS_URL"])
 _counter_lock = threading.Lock()
@@ -37,7 +40,16 @@ def noop(sent: int) -> None:
         record_start()
 
 
+def warm_up(enqueue: Callable[[], object]) -> None:
+    """Let the connections open, and PostgreSQL compile and plan their statements."""
+    for _ in range(WARMUP_JOBS):
+        enqueue()
+        time.sleep(WARMUP_PAUSE)
+    print(WARMUP_JOBS, flush=True)
+
+
 def steady(seconds: float) -> int:
+    warm_up(lambda: noop.enqueue(0))
     jobs = int(seconds * STEADY_RATE)
     begin = time.monotonic()
     for number in range(jobs):
@@ -47,22 +59,27 @@ def steady(seconds: float) -> int:
 
 
 def transactional(seconds: float) -> int:
-    jobs = 0
     with psycopg.connect(os.environ["TASKS_DATABASE"]) as connection:
-        until = time.monotonic() + seconds
-        while time.monotonic() < until:
+
+        def commit_job() -> None:
             noop.enqueue_with(connection, 0)
             connection.commit()
+
+        warm_up(commit_job)
+        jobs = 0
+        until = time.monotonic() + seconds
+        while time.monotonic() < until:
+            commit_job()
             jobs += 1
     return jobs
 
 
 def fill(jobs: float) -> int:
+    print(0)
     noop.enqueue_many([(0,)] * int(jobs))
     return int(jobs)
 
 
 if __name__ == "__main__":
     producer = {"steady": steady, "transactional": transactional, "fill": fill}[sys.argv[1]]
-    print("loaded", flush=True)
     print(producer(float(sys.argv[2])))

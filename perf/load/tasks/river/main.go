@@ -28,6 +28,8 @@ import (
 
 const (
 	steadyInterval = 5 * time.Millisecond
+	warmupJobs     = 20
+	warmupPause    = 15 * time.Millisecond
 	fillBatch      = 1000
 )
 
@@ -90,8 +92,18 @@ func work(ctx context.Context, pool *pgxpool.Pool, config *river.Config, slots i
 	check(queue.Stop(ctx))
 }
 
+// warmUp lets the connections open, and PostgreSQL plan their statements.
+func warmUp(enqueue func()) {
+	for range warmupJobs {
+		enqueue()
+		time.Sleep(warmupPause)
+	}
+	fmt.Println(warmupJobs)
+}
+
 // steady enqueues single jobs at a fixed rate, and returns their number.
 func steady(ctx context.Context, queue *client, duration time.Duration) int {
+	warmUp(func() { must(queue.Insert(ctx, noopArgs{}, nil)) })
 	jobs := int(duration / steadyInterval)
 	begin := time.Now()
 	for number := range jobs {
@@ -104,17 +116,22 @@ func steady(ctx context.Context, queue *client, duration time.Duration) int {
 // transactional commits one job after another on one connection, and returns their number.
 func transactional(ctx context.Context, queue *client, connection *pgxpool.Conn, duration time.Duration) int {
 	defer connection.Release()
-	jobs := 0
-	for begin := time.Now(); time.Since(begin) < duration; jobs++ {
+	commitJob := func() {
 		transaction := must(connection.Begin(ctx))
 		must(queue.InsertTx(ctx, transaction, noopArgs{}, nil))
 		check(transaction.Commit(ctx))
+	}
+	warmUp(commitJob)
+	jobs := 0
+	for begin := time.Now(); time.Since(begin) < duration; jobs++ {
+		commitJob()
 	}
 	return jobs
 }
 
 // fill enqueues jobs in bulk, and returns their number.
 func fill(ctx context.Context, queue *client, jobs int) int {
+	fmt.Println(0)
 	all := slices.Repeat([]river.InsertManyParams{{Args: noopArgs{}}}, jobs)
 	for batch := range slices.Chunk(all, fillBatch) {
 		must(queue.InsertMany(ctx, batch))
@@ -125,7 +142,6 @@ func fill(ctx context.Context, queue *client, jobs int) int {
 func produce(ctx context.Context, pool *pgxpool.Pool, config *river.Config, mode string, amount float64) int {
 	queue := must(river.NewClient(riverpgxv5.New(pool), config))
 	duration := time.Duration(amount * float64(time.Second))
-	fmt.Println("loaded")
 	switch mode {
 	case "steady":
 		return steady(ctx, queue, duration)
