@@ -35,6 +35,7 @@ RETRY_DELAY = 1.0  # Seconds to wait before resending job outcomes after the bro
 SLOW_SECONDS = 3.0  # A report that takes longer is logged.
 GATHER_SECONDS = 0.005  # The pause after a report while fetched jobs are waiting to start.
 DEFER_SECONDS = 0.05  # The pause after a report while only outcomes that can wait are queued.
+DEFERRED_MAX = 32  # So many outcomes are worth a report of their own.
 
 FinishedJob = tuple[int, Outcome, float]
 """A job's table index, outcome and run time in seconds."""
@@ -71,7 +72,7 @@ class Reporter:
         # If this process dies now, the supervisor can report a success without a result from the state DONE alone.
         is_plain_success = type(outcome) is Done and outcome.result is None
         self._states[index] = DONE if is_plain_success else ENDED
-        can_wait = is_plain_success and self._can_report_later(index, outcome)
+        can_wait = is_plain_success and len(self._pending) < DEFERRED_MAX and self._can_report_later(index, outcome)
         self._pending.append((index, outcome, seconds))
         if not can_wait:
             self._is_urgent = True

@@ -15,6 +15,7 @@ from fastcore_services.tasks.core.checkpoints import add_checkpoint
 from fastcore_services.tasks.core.cron import ScheduleTable
 from fastcore_services.tasks.core.duplicates import resolve_id_conflict, too_many_receipts
 from fastcore_services.tasks.core.job import Checkpoint, InvalidJobError, Job, read_job
+from fastcore_services.tasks.core.lifecycle import TAKEN
 from fastcore_services.tasks.core.reports import Done, JobReport, Report
 from fastcore_services.tasks.core.timestamps import format_time, now_ms
 from fastcore_services.tasks.core.workers import ANONYMOUS, Worker
@@ -400,7 +401,7 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
         found = self._claims.claim([ClaimRequest(worker.wid, epoch, names, n, now) for names, n in wanted])
         for row in chain.from_iterable(found):
             self.counters.started(row.job.queue, max(0, now - row.run_at))
-        return [[row.job.to_wire(row.token) for row in rows] for rows in found]
+        return [[_to_wire(row) for row in rows] for rows in found]
 
     def _touch_worker(self, worker: Worker, queues: Sequence[str], now: int) -> None:
         """Count a fetch as a heartbeat, and record the worker's queues. Raise RejectedError if it cannot be stored."""
@@ -452,8 +453,7 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
         if row is None:
             return None
         self.counters.started(job.queue, now - row.run_at)
-        # The job is no step and has no limit, nor has its queue. Only a linked one can be awaited or hold a key.
-        return job.to_wire(row.token, report_later=not job.linked)
+        return _to_wire(row)
 
     def report(self, worker: Worker | None, report: Report, now: int) -> dict[str, RejectedError]:
         """Record job outcomes. Return the error for each job whose lease has been lost."""
@@ -678,3 +678,11 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
 def _needs_heartbeat(worker: Worker, now: int) -> bool:
     """Return whether the worker's stored heartbeat is too old for it to be given jobs."""
     return not worker.recorded or now - worker.recorded > worker.timeout // 2
+
+
+def _to_wire(row: JobRow) -> bytes:
+    """Return the JSON of a job for the worker, from the row that its claim has returned."""
+    job = row.job
+    # The claim has left the job TAKEN if it or its queue has a limit, whose next job would wait for the report.
+    is_awaited = job.linked or bool(job.workflow) or row.state == TAKEN
+    return job.to_wire(row.token, report_later=not is_awaited)
