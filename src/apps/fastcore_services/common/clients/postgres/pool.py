@@ -39,7 +39,8 @@ def _fetch_rows(
     connection: psycopg.Connection[Row], query: bytes, parameters: Sequence[Any] | Mapping[str, Any]
 ) -> list[Row]:
     cursor = connection.execute(query, parameters, binary=True)
-    return cursor.fetchall() if cursor.description else []
+    has_columns = cursor.pgresult is not None and cursor.pgresult.nfields > 0  # `description` is slow to build.
+    return cursor.fetchall() if has_columns else []
 
 
 class ConnectionPool:

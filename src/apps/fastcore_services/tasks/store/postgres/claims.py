@@ -211,11 +211,8 @@ class Claims:
         slots, parts = self._distribute(requests, wanted, now)
         if not parts:
             return False
-        # A slot stands for one job to lease, and `slots[slot]` is the index of the request that receives it.
-        wids = [requests[number].wid for number in slots]
-        served_epochs = {wid: epochs[wid] for wid in dict.fromkeys(wids)}
         try:
-            rows = self._execute_claim(wids, served_epochs, parts, now, size, claim_number)
+            rows = self._execute_claim(requests, slots, parts, now, size, claim_number)
         except ConflictError as rejected:
             # The database names the workers that must not get jobs, as "EPOCH WID". Try again without their requests.
             for request in requests:
@@ -244,10 +241,7 @@ class Claims:
         slots: list[int] = []
         parts: list[dict[str, Any]] = []
         for queues, numbers in by_queues.items():
-            # Deal the slots to the requests in turn, so that they share the jobs if there are too few.
-            # For example, requests 0 and 1 that want three jobs and one job give the order 0, 1, 0, 0.
-            rounds = zip_longest(*([number] * wanted[number] for number in numbers))
-            dealt_slots = [number for number in chain.from_iterable(rounds) if number is not None]
+            dealt_slots = _deal([[number] * wanted[number] for number in numbers])
             for lanes, maximum in self._choose_lanes(queues, len(dealt_slots), now):
                 parts.append({"slot": len(slots), "size": len(dealt_slots), "lanes": lanes, "max_rows": maximum})
             slots += dealt_slots
@@ -278,21 +272,31 @@ class Claims:
             is_first = False
 
     def _execute_claim(
-        self, workers: list[str], epochs: dict[str, int], parts: list[dict[str, Any]], now: int, size: int, number: int
+        self,
+        requests: list[ClaimRequest],
+        slots: list[int],
+        parts: list[dict[str, Any]],
+        now: int,
+        size: int,
+        claim_number: int,
     ) -> list[tuple[int, JobRow]]:
-        """Lease jobs with the SQL function `fastcore.claim`, and return (index into `workers`, row) for each job.
+        """Lease jobs with the SQL function `fastcore.claim`, and return (index into `slots`, row) for each job.
 
+        A slot stands for one job to lease, and `slots[slot]` is the index of the request that receives it.
         Also updates the cached time at which each queue's next job is due.
         """
         versions = {}
         for part in parts:
             for lane_id in part["lanes"]:
                 versions[lane_id] = self._lanes.by_id[lane_id].version
+        served = {number: requests[number] for number in set(slots)}
+        epochs = {request.wid: request.epoch for request in served.values()}  # Only a worker's newest epoch has slots.
         positions = {wid: position.to_bytes(2) for position, wid in enumerate(epochs)}
-        owners = b"".join(map(positions.__getitem__, workers))
+        owner_by_request = {number: positions[request.wid] for number, request in served.items()}
+        owners = b"".join(map(owner_by_request.__getitem__, slots))
         rows = self._db.run(
             "SELECT * FROM fastcore.claim(%s::bytea, %s, %s, %s, %s, %s, %s)",
-            (owners, _encode(parts).decode(), now, self._membership.id, size, _encode(epochs).decode(), number),
+            (owners, _encode(parts).decode(), now, self._membership.id, size, _encode(epochs).decode(), claim_number),
         )
         claimed: list[tuple[int, JobRow]] = []
         for slot, lane_id, run_at, id, jid, token, state, packed in rows:
@@ -305,7 +309,7 @@ class Claims:
             if jid is not None:
                 self._count_claimed(lane, run_at)
                 job = decode_job(jid, packed, state, run_at)
-                row = JobRow(job, state, run_at, token, workers[slot], now, id, lane_id)
+                row = JobRow(job, state, run_at, token, requests[slots[slot]].wid, now, id, lane_id)
                 claimed.append((slot, row))
         claimed.sort(key=lambda pair: pair[0])  # By slot.
         return claimed
@@ -329,3 +333,14 @@ class Claims:
                 self._db.run("SELECT fastcore.raise_floors(%s, %s)", (ids, times))
                 for lane in lanes:
                     lane.claimed = 0
+
+
+def _deal(slots_by_request: list[list[int]]) -> list[int]:
+    """Interleave the slots of several requests, so that they share the jobs if there are too few.
+
+    For example, requests 0 and 1 that want three jobs and one job give the order 0, 1, 0, 0.
+    """
+    if len(slots_by_request) == 1:  # One worker can offer thousands of slots for each job that it gets.
+        return slots_by_request[0]
+    rounds = zip_longest(*slots_by_request)
+    return [number for number in chain.from_iterable(rounds) if number is not None]
