@@ -197,6 +197,7 @@ class GreenletExecutor:
             now = self._clock()
             if due is not None and due <= now:
                 self._tick(now)
+                due = self._store.next_at()
             pause = TICK_SECONDS if due is None else (due - self._clock()) / 1000
             gevent.sleep(min(TICK_SECONDS, max(0.001, pause)))
 

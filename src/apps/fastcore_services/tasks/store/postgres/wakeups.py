@@ -6,6 +6,7 @@ covers lost notifications, and connection poolers, which do not support LISTEN.
 
 import contextlib
 import logging
+import select
 import threading
 from collections.abc import Callable, Iterable
 
@@ -157,10 +158,14 @@ class Wakeups:
             self._closing.wait(RECONNECT_SECONDS)
 
     def _receive(self, connection: psycopg.Connection[Row]) -> None:
-        """Deliver the notifications that arrive within RECONNECT_SECONDS."""
-        for message in connection.notifies(timeout=RECONNECT_SECONDS):
+        """Deliver the notifications that have arrived, and then wait for more, for up to RECONNECT_SECONDS."""
+        for message in connection.notifies(timeout=0):
             if self._closing.is_set():
-                break
+                return
             notification = _decode_notification(message.payload)
             if notification.broker != self._membership.id:
                 self._on_notification(notification)
+        # With a timeout, `notifies` would wake this process ten times a second.
+        poller = select.poll()
+        poller.register(connection.fileno(), select.POLLIN)
+        poller.poll(RECONNECT_SECONDS * 1000)
