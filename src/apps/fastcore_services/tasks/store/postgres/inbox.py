@@ -15,6 +15,13 @@ from fastcore_services.tasks.store.postgres.purges import Purges
 from fastcore_services.tasks.store.postgres.transaction import Transaction
 from fastcore_services.tasks.store.trace_log import log_pushed
 
+POLL_MS = 50
+IDLE_POLL_MS = 100
+"""Milliseconds between polls for new jobs. IDLE_POLL_MS applies once there has been none for IDLE_MS.
+
+Polling is used because NOTIFY takes a global lock at commit, which would slow down the applications' transactions.
+"""
+IDLE_MS = 60_000
 BATCH_JOBS = 200  # Maximum number of jobs imported per transaction.
 BYTES_MAX = 16 << 20
 """Maximum size of one imported job in bytes, and the approximate maximum for all jobs of one import."""
@@ -42,11 +49,14 @@ class Inbox:
         self._membership = membership
         self._last_share = _BEFORE_ALL_SHARES
         self._has_backlog = False
+        self._busy_until = 0
+        """When the inbox begins to count as idle."""
 
-    def import_pending(self, now: int) -> bool:
-        """Move a batch of jobs from the `inbox` table to their queues, and return whether a backlog remains.
+    def import_pending(self, now: int) -> int:
+        """Move a batch of jobs from the `inbox` table to their queues, and return when to poll next.
 
-        Jobs that were committed meanwhile are no backlog: they share the next import. Only the leader may call this.
+        Only a backlog is continued at once. Jobs that were committed meanwhile share the next import.
+        Only the leader may call this.
         """
         pending = self._count_pending()
         had_backlog = self._has_backlog
@@ -59,7 +69,8 @@ class Inbox:
                     "SELECT fastcore.record_inbox_snapshot(pg_current_snapshot())"
                     " WHERE NOT EXISTS (SELECT FROM fastcore.new_inbox_rows(1))"
                 )
-            return False
+            return now + (POLL_MS if now < self._busy_until else IDLE_POLL_MS)
+        self._busy_until = now + IDLE_MS
         txn = self._committer.begin(now)
         # The transaction commits only if this broker is still the leader.
         txn.change.terms.append(self._membership.condition())
@@ -67,7 +78,8 @@ class Inbox:
         rows = self._read_in_order(txn) if pending < BATCH_JOBS else self._read_in_turns()
         has_moved = bool(rows) and self._move(rows, txn, now)
         # The snapshot is recorded only if the batch has held every job that was committed before it was read.
-        return has_moved and not txn.change.inbox_snapshot
+        may_have_more = has_moved and not txn.change.inbox_snapshot
+        return now if may_have_more else now + POLL_MS
 
     def _count_pending(self) -> int:
         """Return the number of new rows, up to BATCH_JOBS.

@@ -6,7 +6,7 @@ from functools import partial
 
 from fastcore_services.tasks.store.interface import RejectedError, StoreRules
 from fastcore_services.tasks.store.postgres.committer import Committer
-from fastcore_services.tasks.store.postgres.inbox import Inbox
+from fastcore_services.tasks.store.postgres.inbox import POLL_MS, Inbox
 from fastcore_services.tasks.store.postgres.leases import AUDIT_MS, Leases
 from fastcore_services.tasks.store.postgres.membership import Membership
 from fastcore_services.tasks.store.postgres.pool import ConnectionPool
@@ -17,11 +17,6 @@ from fastcore_services.tasks.store.workflow_changes import WorkflowChanges
 
 log = logging.getLogger("fastcore.tasks")
 
-INBOX_MS = 50
-"""Milliseconds between polls for jobs that applications have enqueued through SQL.
-
-Polling is used because NOTIFY takes a global lock at commit, which would slow down the applications' transactions.
-"""
 SWEEP_MS = 1000
 PURGE_INTERVAL_MS = 60_000
 # Number of rows per maintenance step. It is small because jobs can be large, and the leader broker must send its own
@@ -96,9 +91,8 @@ class Maintenance:
             if self._leases.audit(now):
                 self._audit_at = now
         if self._inbox_at <= now:
-            self._inbox_at = now + INBOX_MS
-            if self._inbox.import_pending(now):
-                self._inbox_at = now
+            self._inbox_at = now + POLL_MS  # This remains only if the import raises.
+            self._inbox_at = self._inbox.import_pending(now)
         if self._sweep_at <= now:
             self._sweep_at = now + SWEEP_MS
             self._schedules.refresh()
