@@ -12,6 +12,7 @@ import threading
 from collections import Counter
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from typing import Any
 from unittest import mock
 
@@ -22,6 +23,7 @@ from fastcore_client._shared.job_options import Limit
 from fastcore_client.job import WORKFLOW_JOBTYPE
 from fastcore_services.tasks.core.reports import Done, Failed, Released, Report
 from fastcore_services.tasks.core.timestamps import format_time
+from fastcore_services.tasks.store.interface import BlockedFetch
 from fastcore_services.tasks.store.postgres import PostgresStore
 from fastcore_services.tasks.store.postgres.constants import expand_constants
 from tests.support.contracts.task_store.harness import NOW, S
@@ -115,6 +117,8 @@ class Simulation:
         self._stores = [PostgresStore(dsn, clock=lambda: self._now, timer=lambda: 0.0) for _ in range(2)]
         self._workers = [store.hello(f"w{number}", {}, NOW) for number, store in enumerate(self._stores)]
         self._stores[0].limit_queue(LIMITED_QUEUE, Limit(LIMITED_QUEUE, CONCURRENCY[LIMITED_QUEUE]))
+        for broker, store in enumerate(self._stores):
+            store.reserve_fetch = partial(self._reserve_fetch, broker)
         self._numbers = itertools.count()
         self._lock = threading.Lock()
         """Protects the attributes below. It is not held during calls of a store."""
@@ -169,6 +173,7 @@ class Simulation:
     def _operate(self, broker: int) -> None:
         weights = {
             self._push: 12,
+            self._push_plain: 4,
             self._push_workflow: 1,
             self._push_through_sql: 1,
             self._fetch: 30,
@@ -226,6 +231,11 @@ class Simulation:
             job["at"] = format_time(now + self._rng.choice([0, 0, 200]))
         assert not any(self._stores[broker].push_texts([json.dumps(job).encode() for job in jobs], now))
 
+    def _push_plain(self, broker: int, now: int) -> None:
+        """Push one job without options, which the broker may hand over to its worker."""
+        job = self._new_job(self._rng.choice(QUEUES)) | {"custom": {}}
+        self._stores[broker].push_text(json.dumps(job).encode(), now)
+
     def _push_workflow(self, broker: int, now: int) -> None:
         steps = [{"job": self._new_job(LIMITED_QUEUE)}, {"job": self._new_job(LIMITED_QUEUE), "after": 0}]
         workflow = {"jid": f"w{next(self._numbers)}", "jobtype": WORKFLOW_JOBTYPE, "args": steps}
@@ -239,6 +249,15 @@ class Simulation:
         store._lanes.refresh()  # Poll, so that the outcome does not depend on when notifications arrive.
         store._lanes.poll(QUEUES)
         texts = store.claim(self._workers[broker], self._rng.sample(QUEUES, 2), self._rng.randint(1, 3), now)
+        self._receive(broker, texts)
+
+    def _reserve_fetch(self, broker: int, queue: str) -> BlockedFetch:
+        def finish(text: bytes | None) -> None:
+            self._receive(broker, [] if text is None else [text])
+
+        return BlockedFetch(self._workers[broker], (queue,), finish)
+
+    def _receive(self, broker: int, texts: list[bytes]) -> None:
         with self._lock:
             for job in map(json.loads, texts):
                 jid = job["jid"]

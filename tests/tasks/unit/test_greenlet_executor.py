@@ -9,12 +9,14 @@ import gevent.event
 import pytest
 
 from fastcore_services.tasks.core.reports import Released, Report
+from fastcore_services.tasks.core.workers import Worker
 from fastcore_services.tasks.data import protocol
 from fastcore_services.tasks.data.greenlet_executor import GreenletExecutor
 from fastcore_services.tasks.data.replies import DeferredReply
 from fastcore_services.tasks.data.watches import Watches
 
-JOB = protocol.bulk(b'{"jid":"a","jobtype":"t","args":[],"custom":{"fencing_token":7}}')
+JOB_JSON = b'{"jid":"a","jobtype":"t","args":[],"custom":{"fencing_token":7}}'
+JOB = protocol.bulk(JOB_JSON)
 
 
 class FakeConnection:
@@ -26,7 +28,8 @@ class FakeConnection:
         self.ended = False
         self.disconnect_recorded = False
         self.authenticated = True
-        self.worker = "its worker"
+        self.worker = Worker("its worker", timeout=0, seen=0)
+        self.epoch = 0
         self.replies: list[bytes] = []
 
     def send_replies(self, replies: list[bytes]) -> None:
@@ -41,10 +44,10 @@ class FakeStore:
         self.before_wakeup: Callable[[], None] | None = None
         self.released: list[Released] = []
 
-    def disconnect(self, worker: str, now: int) -> None:
+    def disconnect(self, worker: Worker, now: int) -> None:
         """Do nothing, as if the worker had another connection."""
 
-    def report(self, worker: str, report: Report, now: int) -> None:
+    def report(self, worker: Worker, report: Report, now: int) -> None:
         self.released += report.released
 
     def is_blocked(self) -> bool:
@@ -71,7 +74,7 @@ class FakeDispatcher:
 
     def execute(self, peer: FakeConnection, request: bytes, now: int) -> DeferredReply:
         self.proceed.wait()
-        return DeferredReply(3600, self.claim, b"nothing", ("q",))
+        return DeferredReply(3600, self.claim, b"nothing", ("q",), encode_job=protocol.bulk)
 
     def claim(self, now: int) -> bytes:
         self.claimed += 1
@@ -170,3 +173,44 @@ def test_connection_is_closed_when_its_request_raises(broker: Broker) -> None:
     broker.commands.proceed.set()
     broker.run_pending()
     assert closed.is_set()
+
+
+@pytest.fixture
+def blocked(broker: Broker) -> Broker:
+    """Return a broker whose client's fetch is blocked, because no job is due."""
+    broker.store.next_due = lambda queues, now: None
+    broker.commands.proceed.set()
+    broker.run_pending()
+    return broker
+
+
+def test_reserved_fetch_receives_only_the_job_that_the_store_hands_over(blocked: Broker) -> None:
+    assert blocked.store.reserve_fetch("other") is None
+    fetch = blocked.store.reserve_fetch("q")
+    assert blocked.store.reserve_fetch("q") is None
+    del blocked.store.next_due  # Another job is due.
+    blocked.run_pending()
+    fetch.finish(JOB_JSON)
+    blocked.run_pending()
+    assert blocked.peer.replies == [JOB]
+    assert blocked.commands.claimed == 0
+
+
+def test_reserved_fetch_is_polled_if_the_store_hands_nothing_over(blocked: Broker) -> None:
+    blocked.store.reserve_fetch("q").finish(None)
+    blocked.run_pending()
+    assert blocked.commands.claimed == 1
+
+
+def test_job_is_requeued_if_the_client_disconnects_during_the_handover(blocked: Broker) -> None:
+    fetch = blocked.store.reserve_fetch("q")
+    blocked.disconnect_client()
+    fetch.finish(JOB_JSON)
+    blocked.run_pending()
+    assert blocked.store.released == [Released("a", 7)]
+
+
+def test_fetch_of_a_superseded_connection_is_not_reserved(blocked: Broker) -> None:
+    blocked.peer.epoch = 1
+    blocked.peer.worker.epoch = 2
+    assert blocked.store.reserve_fetch("q") is None

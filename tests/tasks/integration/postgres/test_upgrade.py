@@ -133,3 +133,18 @@ def test_statements_of_a_broker_that_still_runs_the_first_release_work_but_creat
     with pytest.raises(psycopg.DataError, match="batches are no longer supported; use a workflow"):
         server.run("INSERT INTO fastcore.groups (bid, until, record, collects_results) VALUES ('b', 0, '', false)")
     harness.store.close()
+
+
+def test_broker_of_the_first_release_claims_a_job_that_is_validated_without_its_triggers(
+    server: PostgresServer,
+) -> None:
+    restore_schema(server)
+    harness = open_postgres(server)
+    assert server.run("SELECT tgname FROM pg_trigger WHERE tgrelid = 'fastcore.inbox'::regclass") == []
+    server.run("SELECT fastcore.push(%s)", ['{"jid":"new","jobtype":"t","args":[],"queue":"new"}'])
+    harness.advance(1)
+    [(lane,)] = server.run("SELECT lane FROM fastcore.jobs WHERE jid = 'new'")
+    parts = json.dumps([{"slot": 0, "size": 1, "lanes": [lane], "max_rows": 1}])
+    claim = "SELECT jid FROM fastcore.claim(ARRAY(SELECT json_array_elements_text(%s)), %s, %s, %s, %s, %s, %s)"
+    assert server.run(claim, '["old"]', parts, harness.now, 1, 1000, '{"old":0}', 1) == [("new",)]
+    harness.store.close()
