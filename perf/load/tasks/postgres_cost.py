@@ -45,6 +45,7 @@ RIVER_SETTINGS = ("tuned", "default")
 BACKLOG_RATE = 10_000  # Jobs in the backlog per second of --seconds.
 DEFAULT_RIVER_BACKLOG_RATE = 500  # With its defaults, River starts at most 1,000 jobs a second.
 WARMUP_SECONDS = 0.2
+HISTORY_SECONDS = 1.2  # Within this time, the broker writes the history of the warm-up's jobs.
 POLL_SECONDS = 0.02
 TIMEOUT_SECONDS = 30
 CPU_PER_JOB = "µs of PostgreSQL's CPU time per job"
@@ -165,6 +166,7 @@ def measure_idle(deployment: Deployment, worker: Service, seconds: float) -> Res
     pids = [deployment.server.process.pid, worker.pid]
     if deployment.broker is not None:
         pids.append(deployment.broker.pid)
+        time.sleep(HISTORY_SECONDS)
     before = sum(map(loadlib.cpu_seconds, pids))
     begin = time.monotonic()
     time.sleep(seconds)
