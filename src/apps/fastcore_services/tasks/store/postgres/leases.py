@@ -97,9 +97,12 @@ class Leases:
     def expire_workers(self, now: int) -> int | None:
         """Requeue the jobs of workers that have timed out. Return when the next worker may time out."""
         db_now = self._membership.at(now)
-        [(expires,)] = self._db.run("SELECT min(expires) FROM fastcore.worker_expiries")
-        if expires is None or expires > db_now:
-            return None if expires is None else now + expires - db_now  # Convert to this broker's clock.
+        earliest = self._db.run_binary("SELECT min(expires) FROM fastcore.worker_expiries", ())
+        if earliest is None:
+            return None
+        expires = int.from_bytes(earliest, signed=True)
+        if expires > db_now:
+            return now + expires - db_now  # Convert to this broker's clock.
         # A changed clock could make live workers look dead. If the offset has moved, start over with the new one.
         self._membership.follow_clock()
         if self._membership.at(now) != db_now:
