@@ -15,6 +15,7 @@ from fastcore_services.common.config.service_settings import Flags as Flags
 from fastcore_services.common.config.service_settings import ProcessSettings, ServiceSettings
 from fastcore_services.common.config.tls import Tls, check_control_tls, check_tls
 from fastcore_services.common.config.units import Size, SocketAddress, Timeout, Whole
+from fastcore_services.tasks.core.job import SMALL_JOB_BYTES
 from fastcore_services.tasks.problems.conditions import CONDITIONS
 from fastcore_services.tasks.rpc.config import Grpc, check_grpc
 
@@ -52,7 +53,7 @@ class Limits(Section):
     connections: Annotated[int, Field(ge=1, le=1_000_000), Whole] = 10_000
     """Maximum number of connections to each address of `listen`. Further ones receive `-UNAVAILABLE` and are closed.
     The limit on open files can lower it. It is also the maximum number of concurrent gRPC calls."""
-    line_bytes: Size = JOB_BYTES_MAX
+    line_bytes: Annotated[Size, Field(ge=SMALL_JOB_BYTES)] = JOB_BYTES_MAX
     """Maximum size of a request, such as a job or an array of jobs. A larger request is rejected and its connection is
     closed. It also limits jobs that are enqueued through HTTP, gRPC or SQL. Without `store`, the maximum is 16MB.
     """

@@ -44,10 +44,8 @@ class Application:
 
     def skip_validation(self) -> None:
         """Let invalid jobs be committed, as they could be with an earlier schema version."""
-        self._server.run(
-            f"CREATE OR REPLACE FUNCTION {self.schema}.check_job(job jsonb, bytes integer) RETURNS void"
-            " LANGUAGE sql AS ''"
-        )
+        for function in ("job_fault(job jsonb) RETURNS text", "check_size(job jsonb, bytes integer) RETURNS void"):
+            self._server.run(f"CREATE OR REPLACE FUNCTION {self.schema}.{function} LANGUAGE sql AS 'SELECT NULL'")
 
     def connect(self) -> "psycopg.Connection[Any]":
         self.connections.append(psycopg.connect(self._dsn))

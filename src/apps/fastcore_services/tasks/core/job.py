@@ -23,6 +23,8 @@ RESERVE_SECONDS = 1800
 RESERVE_RANGE = (60, YEAR)
 DEFAULT_RETRIES = 25
 RETRIES_MAX = 1_000_000
+SMALL_JOB_BYTES = 1000
+"""The lowest `limits.line_bytes`. A job of at most this size is neither too large nor nested too deeply."""
 
 FAKTORY_PRIORITIES = {level: DEFAULT_PRIORITY + 25 * (level - 5) for level in range(1, 10)}
 """Maps the top-level `priority` of Faktory's clients, whose default is 5, to the range of `custom.priority`."""

@@ -11,7 +11,7 @@ import re
 from fastcore_client._shared.job_options import NAME_MAX
 from fastcore_client.job import WORKFLOW_JOBTYPE, WORKFLOW_STEPS_MAX
 from fastcore_services.tasks.core import lifecycle
-from fastcore_services.tasks.core.job import RETRIES_MAX
+from fastcore_services.tasks.core.job import RETRIES_MAX, SMALL_JOB_BYTES
 from fastcore_services.tasks.core.timestamps import TIME_MAX
 
 KEYED = 256
@@ -42,6 +42,7 @@ _CONSTANTS: dict[str, str | int | tuple[str, ...]] = {
     "KEYED": KEYED,
     "NAME_MAX": NAME_MAX,
     "RETRIES_MAX": RETRIES_MAX,
+    "SMALL_JOB_BYTES": SMALL_JOB_BYTES,
     "WORKFLOW_JOBTYPE": WORKFLOW_JOBTYPE,
     "WORKFLOW_STEPS_MAX": WORKFLOW_STEPS_MAX,
     # The values of `blocks_until` with which a workflow holds its id.

@@ -49,6 +49,9 @@ class Purges:
 
     def finish(self, jids: Iterable[str], keys: Iterable[bytes], now: int) -> bool:
         """Discard the purged jobs that have one of these ids or uniqueness keys. Return whether there were any."""
+        # There is usually no purge, and the query below takes several times as long to say so.
+        if self._db.run_binary("SELECT EXISTS (SELECT FROM fastcore.purges)", ()) != b"\1":
+            return False
         unique_keys = [key for key in keys if key]
         storable_jids = [jid for jid in jids if "\0" not in jid]
 

@@ -78,6 +78,7 @@ DECLARE
     job_text text;
     parsed jsonb;
     a_jid text;
+    fault text;
     is_new boolean;
     outcomes text[] := '{}';
 BEGIN
@@ -91,7 +92,13 @@ BEGIN
             RAISE EXCEPTION 'a job must be an object with jid, jobtype and an args array: %', left(job_text, 200)
             USING ERRCODE = 'invalid_parameter_value';
         END IF;
-        PERFORM fastcore.check_job(parsed, octet_length(job_text));
+        IF octet_length(job_text) > :SMALL_JOB_BYTES THEN
+            PERFORM fastcore.check_size(parsed, octet_length(job_text));
+        END IF;
+        fault := fastcore.job_fault(parsed);
+        IF fault IS NOT NULL THEN
+            RAISE EXCEPTION 'job rejected: %', fault USING ERRCODE = 'invalid_parameter_value';
+        END IF;
         -- An id moves from the inbox to the jobs and then to the receipts, so they are checked in this order.
         INSERT INTO fastcore.inbox (jid, job, share) VALUES (a_jid, job_text, fastcore.share_of(parsed))
         ON CONFLICT (jid) DO NOTHING;

@@ -142,13 +142,12 @@ BEGIN
     RETURN fault;
 END $$;
 
--- Fail if a job, whose text has `bytes` bytes, is too large or invalid.
-CREATE OR REPLACE FUNCTION fastcore.check_job(job jsonb, bytes integer) RETURNS void
+-- Fail if a job, whose text has `bytes` bytes, is too large or too deeply nested.
+CREATE OR REPLACE FUNCTION fastcore.check_size(job jsonb, bytes integer) RETURNS void
 LANGUAGE plpgsql
 AS $$
 DECLARE
     bytes_max bigint := coalesce((SELECT line_bytes FROM fastcore.job_limits), 16777216);
-    fault text;
 BEGIN
     IF job ->> 'jobtype' = :WORKFLOW_JOBTYPE THEN
         IF bytes > 8 << 20 THEN
@@ -161,9 +160,8 @@ BEGIN
             bytes, bytes_max
         USING ERRCODE = 'program_limit_exceeded';
     END IF;
-    fault := CASE WHEN job @? 'strict $.**{514}' THEN 'its JSON must be nested at most 513 levels deep'
-        ELSE fastcore.job_fault(job) END;
-    IF fault IS NOT NULL THEN
-        RAISE EXCEPTION 'job rejected: %', fault USING ERRCODE = 'invalid_parameter_value';
+    IF job @? 'strict $.**{514}' THEN
+        RAISE EXCEPTION 'job rejected: its JSON must be nested at most 513 levels deep'
+        USING ERRCODE = 'invalid_parameter_value';
     END IF;
 END $$;
