@@ -286,6 +286,7 @@ class GreenletExecutor:
         encode_job = waiter.deferred.encode_job
         assert encode_job is not None  # Only fetches wait on queues.
         self._spawn(waiter.client, self._resume, waiter, encode_job(job_json))
+        gevent.sleep(0)  # The worker's reply goes out before the producer's, so that the job starts sooner.
 
     def _resume(self, waiter: Waiter, reply: bytes) -> None:
         self._waiters.remove(waiter.client)
