@@ -8,9 +8,9 @@ core. All other processes share the second core: the producer, the worker and, f
   idle           The CPU time of PostgreSQL, the worker and the broker while the worker waits for jobs.
   steady         200 single enqueues a second for a waiting worker: PostgreSQL's CPU time per job, until its completion
                  is committed, and the time from the enqueue call to the job's first line.
-  backlog        PostgreSQL's CPU time per job while the worker drains a full queue.
   transactional  PostgreSQL's CPU time per job while one connection commits one job after another, without a worker.
                  For fastcore, this includes the broker's import of the jobs into their queue.
+  backlog        PostgreSQL's CPU time per job while the worker drains a full queue.
 
 The jobs do nothing. fastcore's worker has 100 threads. River runs with its defaults and 100 workers, and also tuned:
 with 2,000 workers, a fetch cooldown of 2 ms and a poll every 20 ms. fastcore deletes a completed job and keeps a
@@ -43,8 +43,7 @@ RIVER = "build/river"
 RIVER_MODULE = Path(__file__).parent / "river/go.mod"
 RIVER_SETTINGS = ("tuned", "default")
 BACKLOG_RATE = 10_000  # Jobs in the backlog per second of --seconds.
-DEFAULT_RIVER_BACKLOG_RATE = 500  # With its defaults, River starts at most 1,000 jobs a second.
-WARMUP_SECONDS = 0.2
+DEFAULT_RIVER_BACKLOG_RATE = 100  # With its defaults, River starts at most 1,000 jobs a second.
 HISTORY_SECONDS = 1.2  # Within this time, the broker writes the history of the warm-up's jobs.
 POLL_SECONDS = 0.02
 TIMEOUT_SECONDS = 30
@@ -187,7 +186,8 @@ def measure_steady(deployment: Deployment, seconds: float) -> Results:
 
 
 def measure_backlog(deployment: Deployment, seconds: float) -> Results:
-    jobs = deployment.send("fill", seconds * deployment.contender.backlog_rate)
+    deployment.send("fill", seconds * deployment.contender.backlog_rate)
+    jobs = deployment.sent  # This includes the transactional jobs.
     # Autovacuum would do this only within a minute.
     deployment.database.execute(f"ANALYZE {deployment.contender.table}".encode())
     deployment.reset_database_seconds()
@@ -206,8 +206,8 @@ def measure_transactional(deployment: Deployment, seconds: float) -> Results:
 TITLES = {
     "idle": "idle, all processes",
     "steady": "200 jobs a second",
-    "backlog": "backlog",
     "transactional": "transactional enqueue",
+    "backlog": "backlog",
 }
 
 
@@ -217,16 +217,16 @@ def measure(server: PostgresServer, names: list[str], seconds: float, contender:
     with ExitStack() as stack:
         deployment = Deployment(contender, server, stack)
         with deployment.worker() as worker:
-            deployment.send("steady", WARMUP_SECONDS)
+            deployment.send("steady", 0)  # This sends only the jobs of the warm-up.
             deployment.wait_until_completed()
             if "idle" in names:
                 found["idle"] = measure_idle(deployment, worker, seconds)
             if "steady" in names:
                 found["steady"] = measure_steady(deployment, seconds)
-        if "backlog" in names:
-            found["backlog"] = measure_backlog(deployment, seconds)
         if "transactional" in names:
             found["transactional"] = measure_transactional(deployment, seconds / 2)
+        if "backlog" in names:
+            found["backlog"] = measure_backlog(deployment, seconds)
     return found
 
 
