@@ -251,7 +251,7 @@ def test_inbox_is_polled_less_often_once_it_is_idle(harness: StoreHarness, serve
     assert polls_per_second() == 20
     harness.advance(inbox.IDLE_MS / S)
     run_maintenance(harness, S)
-    assert polls_per_second() == 10
+    assert polls_per_second() == 4
 
 
 def test_sweep_that_finds_no_work_takes_three_statements(harness: StoreHarness) -> None:

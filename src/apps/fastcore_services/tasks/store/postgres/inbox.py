@@ -16,12 +16,12 @@ from fastcore_services.tasks.store.postgres.transaction import Transaction
 from fastcore_services.tasks.store.trace_log import log_pushed
 
 POLL_MS = 50
-IDLE_POLL_MS = 100
-"""Milliseconds between polls for new jobs. IDLE_POLL_MS applies once there has been none for IDLE_MS.
+IDLE_POLL_MS = 250
+"""Milliseconds between polls for new jobs. IDLE_POLL_MS applies until the first one, and after IDLE_MS without any.
 
 Polling is used because NOTIFY takes a global lock at commit, which would slow down the applications' transactions.
 """
-IDLE_MS = 60_000
+IDLE_MS = 600_000
 BATCH_JOBS = 200  # Maximum number of jobs imported per transaction.
 BYTES_MAX = 16 << 20
 """Maximum size of one imported job in bytes, and the approximate maximum for all jobs of one import."""
