@@ -38,6 +38,7 @@ from fastcore_services.tasks.store.embedded.workflows import WorkflowRecords
 from fastcore_services.tasks.store.history import LEASED_JOBS_MAX
 from fastcore_services.tasks.store.interface import (
     CLAIM_BYTES_MAX,
+    BlockedFetch,
     RejectedError,
     StoreRules,
     StoreUnavailableError,
@@ -87,7 +88,8 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
             raise StoreUnavailableError(moved.describe())
         super().__init__(db, MemoryState(db, rules or StoreRules(), now), now, rng)
         self.on_change = lambda: None  # Never called, because no other process changes this store.
-        self.reserve_fetch = lambda queue: None  # Never called, because only a remote store hands jobs over.
+        # This is never called either, because only a remote store hands jobs over.
+        self.reserve_fetch: Callable[[str], BlockedFetch | None] = lambda queue: None
         self._intake = self._open_intake()
         self.workers = self._memory.workers
         self.ended = self._memory.ended
