@@ -12,9 +12,10 @@ core. All other processes share the second core: the producer, the worker and, f
                  For fastcore, this includes the broker's import of the jobs into their queue.
   backlog        PostgreSQL's CPU time per job while the worker drains a full queue.
 
-The jobs do nothing. fastcore's worker has 100 threads. River runs with its defaults and 100 workers, and also tuned:
-with 2,000 workers, a fetch cooldown of 2 ms and a poll every 20 ms. fastcore deletes a completed job and keeps a
-history of the last ones. River updates its row, and deletes it a day later, which is not counted.
+The jobs do nothing. fastcore's worker has 100 threads. River is tuned: it has 2,000 workers, a fetch cooldown of 2 ms
+and a poll every 20 ms. In the first two scenarios it also runs with its defaults and 100 workers, which cost less there
+but start jobs later. fastcore deletes a completed job and keeps a history of the last ones. River updates its row, and
+deletes it a day later, which is not counted.
 
 Each run uses new tables, and measures the scenarios in the order above. Building the program for River requires Go.
 """
@@ -43,7 +44,6 @@ RIVER = "build/river"
 RIVER_MODULE = Path(__file__).parent / "river/go.mod"
 RIVER_SETTINGS = ("tuned", "default")
 BACKLOG_RATE = 10_000  # Jobs in the backlog per second of --seconds.
-DEFAULT_RIVER_BACKLOG_RATE = 100  # With its defaults, River starts at most 1,000 jobs a second.
 HISTORY_SECONDS = 1.2  # Within this time, the broker writes the history of the warm-up's jobs.
 POLL_SECONDS = 0.02
 TIMEOUT_SECONDS = 30
@@ -61,7 +61,8 @@ class Contender:
     worker: list[str]
     table: str
     any_unfinished: str
-    backlog_rate: int = BACKLOG_RATE
+    skipped: tuple[str, ...] = ()
+    """The scenarios in which it takes no part."""
 
 
 def fastcore() -> Contender:
@@ -73,8 +74,8 @@ def fastcore() -> Contender:
 def river(settings: str) -> Contender:
     program = [str(ROOT / RIVER), settings]
     unfinished = "SELECT FROM river_job WHERE state IN ('available', 'running')"
-    backlog_rate = BACKLOG_RATE if settings == "tuned" else DEFAULT_RIVER_BACKLOG_RATE
-    return Contender(f"{settings} River", program, [*program, "work"], "river_job", unfinished, backlog_rate)
+    skipped = () if settings == "tuned" else ("transactional", "backlog")
+    return Contender(f"{settings} River", program, [*program, "work"], "river_job", unfinished, skipped)
 
 
 def wait_until(condition: Callable[[], bool], what: str) -> None:
@@ -186,7 +187,7 @@ def measure_steady(deployment: Deployment, seconds: float) -> Results:
 
 
 def measure_backlog(deployment: Deployment, seconds: float) -> Results:
-    deployment.send("fill", seconds * deployment.contender.backlog_rate)
+    deployment.send("fill", seconds * BACKLOG_RATE)
     jobs = deployment.sent  # This includes the transactional jobs.
     # Autovacuum would do this only within a minute.
     deployment.database.execute(f"ANALYZE {deployment.contender.table}".encode())
@@ -213,6 +214,7 @@ TITLES = {
 
 def measure(server: PostgresServer, names: list[str], seconds: float, contender: Contender) -> dict[str, Results]:
     """Run the scenarios in `names` on one new deployment, and return the results of each."""
+    names = [name for name in names if name not in contender.skipped]
     found = {}
     with ExitStack() as stack:
         deployment = Deployment(contender, server, stack)
@@ -224,7 +226,7 @@ def measure(server: PostgresServer, names: list[str], seconds: float, contender:
             if "steady" in names:
                 found["steady"] = measure_steady(deployment, seconds)
         if "transactional" in names:
-            found["transactional"] = measure_transactional(deployment, seconds / 2)
+            found["transactional"] = measure_transactional(deployment, seconds)
         if "backlog" in names:
             found["backlog"] = measure_backlog(deployment, seconds)
     return found
@@ -234,9 +236,10 @@ def compare(runs: dict[str, list[dict[str, Results]]]) -> Iterator[Row]:
     """Yield a row for each scenario, unit and peer. The first entry of `runs` is fastcore's."""
     ours, *peers = runs
     for scenario, results in runs[ours][0].items():
+        rivals = [peer for peer in peers if scenario in runs[peer][0]]
         for unit in results:
             our_values = [run[scenario][unit] for run in runs[ours]]
-            for peer in peers:
+            for peer in rivals:
                 peer_values = [run[scenario][unit] for run in runs[peer]]
                 what = f"{TITLES[scenario]} ({peer})"  # With "peer:", the documentation would show only one of them.
                 yield loadlib.row(what, unit, our_values, peer_values, less_is_better=True)
