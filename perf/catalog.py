@@ -50,6 +50,9 @@ BENCHMARKS = {
     "metering": Benchmark(
         "perf.load.gateway.metering", "Gateway, usage meter", "--seconds 1 --pairs 1 --consumers 1000", BASELINE,
     ),
+    "periodic": Benchmark(
+        "perf.load.gateway.periodic", "Gateway, periodic work", "--seconds 1 --routes 10 --consumers 100", NO_PEER
+    ),
     "startup": Benchmark("perf.load.gateway.startup", "Gateway, latency after start", f"{SHORT} --settle 0", PROXY),
     "soak": Benchmark("perf.load.gateway.soak", "Gateway, soak test", "--seconds 2 --rate 1000 --no-search", PROXY),
     "reloads": Benchmark(
@@ -192,6 +195,7 @@ SUITE = {
     "tls": "--seconds 1",
     "static": "--seconds 1",
     "features": "--seconds 1 --only jwt,jwt-rs256,forged,forward-auth,window,json,tracing,cached,h2-h1,h2-h2,grpc",
+    "periodic": "",
     "worker": "--seconds 1",
     "tasks": "--seconds 1 --only one,many,pickup",
     "tasks-python": "--seconds 0.5 --only enqueue,done --synced-peers",
