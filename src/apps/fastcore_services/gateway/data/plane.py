@@ -179,7 +179,7 @@ class DataPlane:
         self._publish()  # Record the final counts of the upstreams and limits that the new settings replace.
         self._apply_settings(settings, maybe_yield)
         self.settings = settings
-        self._engine_metrics.prune()
+        self._engine_metrics.retry_overflowed()
         self._follow_routes()
         if self._tls is not None:
             self._tls.follow(settings.tls)
@@ -449,7 +449,7 @@ class DataPlane:
             names_in_use = {"route": self.history.counts.names, "limit": self.settings.rate_limits}
             # If series of removed routes, limits or targets were freed, those that found no room can register now.
             if self._cleanup.run(names_in_use, self._upstreams):
-                self._engine_metrics.prune()
+                self._engine_metrics.retry_overflowed()
                 self.proxy.retry_metrics()
 
     def _follow_routes(self) -> None:

@@ -23,6 +23,7 @@ from fastcore_services.gateway.data.tls import HealthCheckTls
 from fastcore_services.gateway.reload.compiled import YieldCallback
 from fastcore_services.gateway.upstreams.event_log import EventLog
 from fastcore_services.gateway.upstreams.health import HealthChecker, engine_health
+from fastcore_services.gateway.upstreams.metrics import UpstreamMetrics
 from fastcore_services.gateway.upstreams.resolver import Resolver
 from fastcore_services.gateway.upstreams.shared_answers import SharedAnswers
 from fastcore_services.gateway.upstreams.web_follower import WebFollower
@@ -36,13 +37,14 @@ HTTP2_IDLE_MS = 60_000
 
 @dataclass(slots=True)
 class ManagedUpstream:
-    """An upstream together with the objects that resolve its host names and check its health."""
+    """An upstream together with the objects that resolve its host names, check its health and publish its metrics."""
 
     model: UpstreamModel
     global_settings: tuple[int, ...]
     engine: Upstream
     resolver: Resolver
     checker: HealthChecker | None
+    metrics: UpstreamMetrics
 
     def stop(self) -> None:
         self.resolver.stop()
@@ -93,6 +95,7 @@ class UpstreamSet:
             replacement = prepared.get(name)
             if replacement is None or replacement.engine is not member.engine:
                 member.stop()
+                member.metrics.release()
                 self._events.collect(member.engine)
                 self._retired.add(member.engine)
             elif replacement.resolver is not member.resolver:
@@ -180,7 +183,10 @@ class UpstreamSet:
         resolver.start()
         if checker:
             checker.start()
-        return ManagedUpstream(model, global_settings, engine, resolver, checker)
+        metrics = UpstreamMetrics(engine, self._metrics, self._prefix, is_grpc=bool(model.grpc))
+        if old is not None:
+            metrics.failed_at = dict(old.metrics.failed_at)
+        return ManagedUpstream(model, global_settings, engine, resolver, checker, metrics)
 
     def _relocate(self, target: Target) -> Target | None:
         return self._web.relocate(target) if self._web else target
