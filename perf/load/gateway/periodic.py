@@ -18,10 +18,13 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from perf.load.gateway import metering, proxies
+from perf.load.gateway.traced_gateway import COLLECTOR
 from perf.support import loadlib, programs
 from perf.support.loadlib import Load, Row, Service
 
+GOAL_MS = 2
 ROUTES_PER_UPSTREAM = 5
+TASKS_SHOWN = 12
 CONNECTIONS = 20
 DELAY_MS = 10
 WARM_UP_SECONDS = 6
@@ -121,8 +124,11 @@ def main(argv: list[str] | None = None) -> None:
         loadlib.note(f"{load.failed} of {load.requests} requests failed")
 
     tasks = sorted(runs, key=lambda task: max(runs[task]), reverse=True)
-    title = f"{options.routes:,} routes"
-    rows = [Row(f"{title}: {task}", "longest run in ms", max(runs[task])) for task in tasks]
+    title = f"{options.routes:,} routes" if options.routes > 1 else "1 route"
+    rows = [Row(f"{title}: {task}", "longest run in ms", max(runs[task])) for task in tasks[:TASKS_SHOWN]]
+    all_runs = [ms for task in tasks if task != COLLECTOR for ms in runs[task]]
+    long_runs = sum(ms > GOAL_MS for ms in all_runs)
+    rows.append(Row(f"{title}: runs longer than {GOAL_MS} ms", "per minute", 60 * long_runs / seconds))
     rows.append(Row(f"{title}: proxied requests", "p99 in ms", load.p99_ms))
     print(loadlib.HEADER)
     for row in rows:

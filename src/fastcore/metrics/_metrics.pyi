@@ -1,6 +1,6 @@
 """The implementation of `fastcore.metrics`. Import these names from that package."""
 
-from collections.abc import Callable, Container
+from collections.abc import Callable, Container, Iterator
 from typing import Final, Literal, NamedTuple, final
 
 from typing_extensions import disjoint_base
@@ -159,6 +159,7 @@ class Metrics:
         A metric's `{overflow="true"}` series, which collects label combinations beyond `series_max`, is included only
         once it has a value.
         """
+    def samples(self, name: str) -> Iterator[Sample]: ...
     def openmetrics(self) -> bytes:
         """Render all metrics as OpenMetrics 1.0 text, whose content type is OPENMETRICS."""
     def prometheus(self) -> bytes:

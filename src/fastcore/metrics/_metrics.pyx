@@ -5,7 +5,7 @@ import re
 import weakref
 from array import array
 from collections import namedtuple
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
@@ -391,6 +391,28 @@ cdef class Metrics:
             help = info.help.p[:info.help.n].decode()
             families.append(Family(name, TYPES[info.type], unit, help, samples))
         return families
+
+    def samples(self, name: str) -> Iterator[Sample]:
+        """Yield the samples that `collect` would return for the metric `name`, or nothing if it is not defined.
+
+        Each series is read when it is reached, so the caller can pause between them. A series that is added or removed
+        in the meantime may be missing.
+        """
+        cdef fc_metrics_family_info info
+        cdef fc_metrics_series_info series
+        cdef bytes wanted = name.encode()
+        cdef uint32_t i
+        for i in range(fc_metrics_family_count(&self.m)):
+            fc_metrics_family_get(&self.m, i, &info)
+            if info.name.p[:info.name.n] == wanted:
+                break
+        else:
+            return
+        series.id = 0  # The iteration starts at the first series.
+        while fc_metrics_series_next(&self.m, i, &series):
+            yield Sample(parse_labels(series.labels), read(&self.m, &info, series.cell))
+        if fc_metrics_sum(&self.m, info.overflow) != 0:
+            yield Sample({"overflow": "true"}, read(&self.m, &info, info.overflow))
 
     def openmetrics(self) -> bytes:
         """Render all metrics as OpenMetrics 1.0 text, whose content type is OPENMETRICS."""

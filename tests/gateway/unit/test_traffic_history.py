@@ -2,13 +2,18 @@
 
 from typing import Any
 
+import gevent
+import gevent.event
+import msgspec
 import pytest
 
 from fastcore.metrics import SERIES_MAX, Metrics
 from fastcore.shm import Region
+from fastcore_services.common.runtime import time_slice
 from fastcore_services.gateway.statistics.counts import COLUMNS, RouteCounts
 from fastcore_services.gateway.statistics.history import TrafficHistory
 from fastcore_services.gateway.statistics.store import open_store
+from tests.support.waiting import SECONDS
 
 
 class Workers:
@@ -80,6 +85,53 @@ def test_new_leader_continues_the_history_without_losing_or_repeating_requests(w
     for history in (first, follower, workers.start()):
         assert series(history, "1h", "a")["requests"] == [4] * 4
         assert series(history, "24h")["requests"] == [4]
+
+
+def test_recorder_pauses_between_its_steps(workers: Workers, monkeypatch: pytest.MonkeyPatch) -> None:
+    has_paused = gevent.event.Event()
+
+    def sleep(seconds: float) -> None:
+        if seconds == time_slice.PERIODIC_PAUSE_SECONDS:
+            has_paused.set()
+        gevent.event.Event().wait()
+
+    workers.serve("a", 1)
+    monkeypatch.setattr(time_slice, "PERIODIC_SLICE_SECONDS", 0)
+    monkeypatch.setattr(gevent, "sleep", sleep)
+    workers.leader.start()
+    has_paused.wait(SECONDS)
+    workers.leader.stop()
+    assert has_paused.is_set()
+
+
+def test_reload_at_any_step_of_a_sample_keeps_the_other_routes_right(monkeypatch: pytest.MonkeyPatch) -> None:
+    def sample_with_reload(reload_step: int) -> bool:
+        """Take a sample during which a reload removes the route "a", and return whether that step was reached."""
+        workers = Workers()
+        workers.tick(0)
+        workers.serve("a", 5)
+        workers.serve("b", 3)
+        pauses = []
+
+        def sleep(seconds: float) -> None:
+            if len(pauses) == reload_step:
+                workers.leader.counts.follow(["b"])
+            pauses.append(seconds)
+
+        with monkeypatch.context() as patch:
+            patch.setattr(time_slice, "PERIODIC_SLICE_SECONDS", 0)
+            patch.setattr(gevent, "sleep", sleep)
+            with time_slice.periodic():
+                workers.tick()
+        assert series(workers.leader, route="b")["requests"] == [3]
+        _, sample = msgspec.msgpack.decode(workers.store.get(b"previous:5m"))
+        assert len(sample) <= 2 and all(isinstance(route, str) and route != "None" for route in sample)
+        return len(pauses) > reload_step
+
+    reload_step = 0
+    while sample_with_reload(reload_step):
+        reload_step += 1
+    assert reload_step > 5
 
 
 def test_old_steps_are_replaced_and_hidden(workers: Workers) -> None:

@@ -9,7 +9,9 @@ from typing import Any
 from fastcore import __version__
 from fastcore._internal.proxy import Proxy
 from fastcore.metrics import Metrics
+from fastcore_services.common.runtime.time_slice import checkpoint
 from fastcore_services.gateway.config.model import Gateway
+from fastcore_services.gateway.reload.compiled import YieldCallback
 from fastcore_services.gateway.statistics.workers import WorkerReport
 from fastcore_services.gateway.upstreams.metrics import Increases
 from fastcore_services.gateway.upstreams.upstream_set import UpstreamSet
@@ -52,7 +54,7 @@ class EngineMetrics:
         )
         self._lost = metrics.counter(f"{prefix}_log_lost", "Access log lines lost to a failing disk")
 
-    def publish(self) -> None:
+    def publish(self, maybe_yield: YieldCallback) -> None:
         """Copy this worker's proxy statistics to the metrics that all workers share.
 
         Gauges are set to their current values. Counters grow by the increase since the last call.
@@ -79,9 +81,8 @@ class EngineMetrics:
             )
         if log_stats:
             self._lost.inc(self._increases.take("log_lost", log_stats["dropped_error"]))
-        is_leader = self._metrics.is_leader()
-        for member in self._upstreams:
-            member.metrics.publish(is_leader=is_leader, is_draining=self._proxy.draining)
+        for member in self._upstreams.paced(maybe_yield):
+            member.metrics.publish(is_leader=self._metrics.is_leader(), is_draining=self._proxy.draining)
 
     def retry_overflowed(self) -> None:
         """Let the upstreams' series for which the registry had no room be registered again."""
@@ -93,7 +94,7 @@ class EngineMetrics:
         responses = self._counts_by_upstream("upstream_responses")
         grpc_calls = self._counts_by_upstream("grpc_calls")
         views = []
-        for member in self._upstreams:
+        for member in self._upstreams.paced():
             view = member.metrics.describe(workers)
             view["responses"] = [{**row, "code": int(row["code"])} for row in responses[member.engine.name]]
             if member.model.grpc:
@@ -148,11 +149,11 @@ class EngineMetrics:
     def _counts_by_upstream(self, metric: str) -> defaultdict[str, list[dict[str, Any]]]:
         """Return the other labels and the `count` of each series of a counter that is not zero, sorted by `code`."""
         found: defaultdict[str, list[dict[str, Any]]] = defaultdict(list)
-        for family in self._metrics.collect([f"{self._prefix}_{metric}"]):
-            for labels, count in family.samples:
-                upstream = labels.pop("upstream", None)  # The series of those that did not fit has none.
-                if upstream and count:
-                    found[upstream].append({**labels, "count": count})
+        for labels, count in self._metrics.samples(f"{self._prefix}_{metric}"):
+            upstream = labels.pop("upstream", None)  # The series of those that did not fit has none.
+            if upstream and count:
+                found[upstream].append({**labels, "count": count})
+            checkpoint()
         for rows in found.values():
             rows.sort(key=lambda row: row["code"])
         return found

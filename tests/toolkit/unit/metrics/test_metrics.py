@@ -75,6 +75,18 @@ def test_counter_gauge_and_histogram_report_recorded_values() -> None:
     assert metrics.series_count == 3
 
 
+def test_samples_of_one_metric_are_read_one_at_a_time() -> None:
+    metrics = Metrics(series_max=3)
+    metrics.gauge("level").set(7)
+    counters = [metrics.counter("hits", route=route) for route in ("a", "b", "without room")]
+    found = metrics.samples("hits")
+    assert next(found) == ({"route": "a"}, 0)
+    for counter in counters:
+        counter.inc()
+    assert list(found) == [({"route": "b"}, 1), ({"overflow": "true"}, 1)]
+    assert list(metrics.samples("hit")) == []
+
+
 @pytest.mark.parametrize(
     ("call", "error", "message"),
     [

@@ -14,6 +14,7 @@ import gevent
 
 from fastcore_services.common.control.inputs import Parameter
 from fastcore_services.common.runtime import background
+from fastcore_services.common.runtime.time_slice import periodic
 
 SPAN = {"span": Parameter("5m (1-second steps), 1h (10 s) or 24h (5 min)", Literal["5m", "1h", "24h"], "5m")}
 _SPAN_SHAPES = {"5m": (1, 300), "1h": (10, 360), "24h": (300, 288)}
@@ -112,7 +113,8 @@ class Recorder[Sample](ABC):
         """Sample at each full second, or less often if sampling would exceed `time_fraction_max` of the time."""
         while True:
             started = time.monotonic()
-            self.sample()
+            with periodic():
+                self.sample()
             until_next_second = 1 - self._clock() % 1
             sampling_seconds = time.monotonic() - started
             gevent.sleep(max(until_next_second, sampling_seconds / self.time_fraction_max))

@@ -66,13 +66,12 @@ class Series:
         """
         events = Counter[str]()
         selected = Counter[str]()
-        for family in self.metrics.collect([self.name]):
-            for sample in family.samples:
-                subject = sample.labels.get(self.by, "")
-                total, part = self._measure(sample, slower_than)
-                events[subject] += total
-                selected[subject] += part
-                checkpoint()
+        for sample in self.metrics.samples(self.name):
+            subject = sample.labels.get(self.by, "")
+            total, part = self._measure(sample, slower_than)
+            events[subject] += total
+            selected[subject] += part
+            checkpoint()
         return {subject: Totals(total, selected[subject]) for subject, total in events.items()}
 
     def total(self) -> int:

@@ -32,6 +32,7 @@ from fastcore_services.common.problems.tracker import Changes, Tracker, describe
 from fastcore_services.common.problems.webhook import Lease, Webhook, sole_lease
 from fastcore_services.common.process import reload_refusal
 from fastcore_services.common.runtime import background
+from fastcore_services.common.runtime.time_slice import checkpoint, periodic
 
 log = logging.getLogger("fastcore")
 
@@ -147,6 +148,7 @@ class Monitor:
         self._instances.poll(settings.console, settings.control_token, now)
         for check in self._checks:
             check.sample(now)
+            checkpoint()
         observations = self._observe()
         state = self._load_state()
         changes = state.tracker.update(observations, now, datetime.now(UTC), may_close=now >= self._closes_from)
@@ -189,7 +191,8 @@ class Monitor:
             if self._settings().console:
                 background.wait_for_tick(POLL_DELAY_SECONDS)
             if self._metrics.is_leader():
-                self.check()
+                with periodic():
+                    self.check()
                 self._has_checked.set()
             else:
                 self._closes_from = None
@@ -214,6 +217,7 @@ class Monitor:
                 if observation.condition.is_local and not observation.subject:
                     observation = observation._replace(subject=self._name)
                 observations.append(observation)
+            checkpoint()
         return observations
 
     def _observe_process(self) -> Iterator[Observation]:

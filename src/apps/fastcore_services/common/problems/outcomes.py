@@ -8,7 +8,7 @@ its last few failures. It ends when the subject has succeeded, or has been silen
 import itertools
 import math
 from collections import deque
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import NamedTuple
 
 from fastcore_services.common.runtime.time_slice import checkpoint
@@ -61,20 +61,28 @@ class Outcomes:
 
     def __init__(self, memory_seconds: float = SHORT_MEMORY_SECONDS) -> None:
         self._memory_seconds = memory_seconds
-        self._totals: Mapping[str, Totals] = {}
+        self._totals: dict[str, Totals] = {}
         self._sampled_at: float | None = None
         self._intervals: dict[str, deque[Interval]] = {}
 
     def record(self, now: float, totals: Mapping[str, Totals]) -> None:
         """Record the counters of all subjects. The first call only sets the baseline, and new subjects start at 0."""
-        if self._sampled_at is not None:
-            for subject, current in totals.items():
-                before = self._totals.get(subject, Totals(0, 0))
-                if current.events > before.events:
-                    failures = max(0, current.failures - before.failures)
-                    self._add(subject, Interval(self._sampled_at, now, current.events - before.events, failures))
-                checkpoint()
-        self._totals = totals
+        self.record_each(now, totals.items())
+
+    def record_each(self, now: float, totals: Iterable[tuple[str, Totals]]) -> None:
+        """Record like `record`, but free each subject's previous totals as the new ones arrive.
+
+        With thousands of subjects, holding both would cause a garbage collection in every interval.
+        """
+        previous = self._totals
+        self._totals = {}
+        for subject, current in totals:
+            before = previous.pop(subject, Totals(0, 0))
+            self._totals[subject] = current
+            if self._sampled_at is not None and current.events > before.events:
+                failures = max(0, current.failures - before.failures)
+                self._add(subject, Interval(self._sampled_at, now, current.events - before.events, failures))
+            checkpoint()
         self._sampled_at = now
         self._forget(now)
 

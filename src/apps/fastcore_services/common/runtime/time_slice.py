@@ -1,14 +1,22 @@
-"""Cooperative scheduling: a connection yields to the others after it has used the worker for a short time."""
+"""Cooperative scheduling: long work yields to other connections after it has used the worker for a short time.
 
+Work that a client waits for yields for one poll of the sockets. Periodic work has time, so it steps aside for longer.
+"""
+
+import contextlib
 import itertools
 import time
 from collections.abc import Iterable, Iterator
+from contextvars import ContextVar
 
 import gevent
 
 SLICE_SECONDS = 0.002
 STEPS_PER_CLOCK_READ = 64
 PACED_ITEMS = 16
+PERIODIC_SLICE_SECONDS = 0.0005
+# A proxied request needs several polls. If periodic work resumed after each, the request would wait for several slices.
+PERIODIC_PAUSE_SECONDS = 0.001
 
 
 def yield_to_loop() -> None:
@@ -47,6 +55,21 @@ class TimeSlice:
 
 _steps = itertools.count(1)
 _slice_end = 0.0
+# Each greenlet has its own value, which is None outside of a `periodic` block.
+_periodic_slice_end: ContextVar[float | None] = ContextVar("periodic_slice_end", default=None)
+
+
+@contextlib.contextmanager
+def periodic() -> Iterator[None]:
+    """Mark one round of periodic work in this greenlet, such as a sample of the metrics or the reply to a poll.
+
+    Within the block, `checkpoint` pauses after each short slice. Work that fits into one slice never pauses.
+    """
+    token = _periodic_slice_end.set(time.monotonic() + PERIODIC_SLICE_SECONDS)
+    try:
+        yield
+    finally:
+        _periodic_slice_end.reset(token)
 
 
 def checkpoint() -> None:
@@ -55,6 +78,12 @@ def checkpoint() -> None:
     Does nothing in a callback of the event loop, which cannot yield: callers must bound the work that they do there.
     """
     global _slice_end
+    periodic_slice_end = _periodic_slice_end.get()
+    if periodic_slice_end is not None:
+        if time.monotonic() >= periodic_slice_end:
+            gevent.sleep(PERIODIC_PAUSE_SECONDS)
+            _periodic_slice_end.set(time.monotonic() + PERIODIC_SLICE_SECONDS)
+        return
     is_clock_read_due = next(_steps) % STEPS_PER_CLOCK_READ == 0
     if is_clock_read_due and time.monotonic() >= _slice_end:
         if gevent.getcurrent() is not gevent.get_hub():

@@ -163,11 +163,13 @@ class _Control:
     def upstreams(self, req: falcon.Request, resp: falcon.Response) -> None:
         """List the upstreams. A target that `fastcore up` supervises also gets the state of its process."""
         states = {process["address"]: process["state"] for process in supervised_processes()}
-        resp.media = self._service.upstreams()
-        for upstream in resp.media:
+        upstreams = self._service.upstreams()
+        for upstream in upstreams:
             for target in upstream["targets"]:
                 if target["address"] in states:
                     target["process"] = states[target["address"]]
+        # The console polls this. With hundreds of upstreams, Falcon's encoder would stall requests for milliseconds.
+        resp.data = msgspec.json.encode(upstreams)
 
     def limits(self, req: falcon.Request, resp: falcon.Response) -> None:
         resp.media = self._service.limits()

@@ -10,11 +10,19 @@ from fastcore_services.common.control.inputs import Parameter, integer
 from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.common.control.statistics import series_schema
 from fastcore_services.common.control.time_series import SPAN, requested_span
-from fastcore_services.common.runtime.time_slice import checkpoint
+from fastcore_services.common.runtime.time_slice import checkpoint, periodic
 from fastcore_services.gateway.config.model import Gateway, Route
 from fastcore_services.gateway.config.route_table import route_name
 from fastcore_services.gateway.data.routing import describe_route, upstreams_of
-from fastcore_services.gateway.statistics.counts import COLUMNS, COUNTERS, OTHER_ROUTES, UNROUTED, Counts
+from fastcore_services.gateway.statistics.counts import (
+    COLUMNS,
+    COUNTERS,
+    OTHER_ROUTES,
+    UNROUTED,
+    Counts,
+    PackedCounts,
+    unpack_counts,
+)
 from fastcore_services.gateway.statistics.history import TrafficHistory
 
 DIGITS = 6
@@ -66,6 +74,7 @@ class StatisticsViews:
             ),
         )
 
+    @periodic()
     def series(self, req: falcon.Request, resp: falcon.Response, span: str, route: str | None) -> None:
         """Return the time series of one route, or of all requests. A column that was not counted is all null."""
         history = self._service.history
@@ -80,6 +89,7 @@ class StatisticsViews:
         columns = series.to_columns(COLUMNS, DIGITS, label)
         resp.media = columns | {column: [None] * len(columns["at"]) for column in unknown_columns}
 
+    @periodic()
     def routes(self, req: falcon.Request, resp: falcon.Response, offset: int, limit: int, **query: Any) -> None:
         """Search and sort the routes, and respond with one page of their totals and rates."""
         settings = self._service.settings
@@ -87,9 +97,12 @@ class StatisticsViews:
         counts = history.counts.read()
         latest = history.latest()
 
-        def totals(values: Counts | None) -> dict[str, float | None]:
+        def totals(values: Counts) -> dict[str, float | None]:
             row = dict(zip(COLUMNS, history.counts.row(values or history.counts.zero), strict=True))
             return {key: int(value) if key in COUNTERS else _number(value) for key, value in row.items()}
+
+        def totals_of(name: str) -> dict[str, float | None]:
+            return totals(unpack_counts(counts.get(name, b"")))
 
         def describe(index: int) -> dict[str, Any]:
             route = settings.routes[index]
@@ -102,7 +115,7 @@ class StatisticsViews:
             return {
                 "route": describe_route(index, route),
                 "rate_limits": route.rate_limits,
-                "totals": None if "requests" in unknown_as_null else totals(counts.get(name)) | unknown_as_null,
+                "totals": None if "requests" in unknown_as_null else totals_of(name) | unknown_as_null,
                 "rates": None if "requests" in unknown_as_null else rates | unknown_as_null,
             }
 
@@ -114,9 +127,9 @@ class StatisticsViews:
         if sort is not None:
             sort_values = {}
             for index in indexes:
-                values = counts.get(route_name(index, settings.routes[index]))
-                if values is not None:
-                    sort_values[index] = totals(values)[sort] or 0
+                name = route_name(index, settings.routes[index])
+                if name in counts:
+                    sort_values[index] = totals_of(name)[sort] or 0
                 checkpoint()
             indexes.sort(key=lambda index: -sort_values.get(index, 0))
         resp.media = {
@@ -124,18 +137,17 @@ class StatisticsViews:
             "matching": len(indexes),
             "routes": [describe(index) for index in indexes[offset : offset + limit]],
             "totals": totals(history.counts.total(counts.values())),
-            "unrouted": totals(counts.get(UNROUTED)),
-            "other": totals(counts.get(OTHER_ROUTES)),
+            "unrouted": totals_of(UNROUTED),
+            "other": totals_of(OTHER_ROUTES),
         }
 
-    def _unknown_columns(self, settings: Gateway, name: str, route: Route, counts: dict[str, Counts]) -> set[str]:
+    def _unknown_columns(self, settings: Gateway, name: str, route: Route, counts: dict[str, PackedCounts]) -> set[str]:
         """Return the columns in which the route may have been counted together with other routes."""
         source = self._service.history.counts
         # Once the registry is full, routes without their own series are counted as OTHER_ROUTES. So a missing series
         # means zero only in the columns in which OTHER_ROUTES has counted nothing.
-        overflowed_columns = {
-            column for column, count in zip(COUNTERS, counts.get(OTHER_ROUTES, ()), strict=False) if count
-        }
+        other_counts = unpack_counts(counts.get(OTHER_ROUTES, b""))
+        overflowed_columns = {column for column, count in zip(COUNTERS, other_counts, strict=False) if count}
         missing = overflowed_columns - source.measured(name)
         if "requests" in missing:
             return set(COLUMNS)

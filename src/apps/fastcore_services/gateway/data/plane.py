@@ -24,6 +24,7 @@ from fastcore_services.common.runtime import background
 from fastcore_services.common.runtime.failed_logins import failed_logins
 from fastcore_services.common.runtime.statsd_exporter import StatsdExporter
 from fastcore_services.common.runtime.threads import in_thread
+from fastcore_services.common.runtime.time_slice import checkpoint, periodic
 from fastcore_services.common.runtime.tls import control_context
 from fastcore_services.common.tracing.tracer import Tracer
 from fastcore_services.gateway.auth.authenticator import AuthService
@@ -61,6 +62,7 @@ log = logging.getLogger("fastcore.gateway")
 
 PREFIX = "fastcore_gateway"
 PUBLISH_SECONDS = 1.0
+INLINE_SERIES_MAX = 500  # Rendering this many series takes less than a millisecond, so it needs no thread.
 # Maximum time that a configuration change waits for the host names of new upstream targets to be resolved.
 RESOLVE_WAIT_SECONDS = 5.0
 
@@ -150,7 +152,7 @@ class DataPlane:
         self._workers = WorkerReports(store, self.metrics_registry)
         self._recent = RecentRequests(self.proxy, store, self.metrics_registry)
         self.started = self._workers.started
-        self._publish()
+        self._publish(no_yield)
         self.history = TrafficHistory(
             RouteCounts(self.metrics_registry, PREFIX), store, self.metrics_registry.is_leader
         )
@@ -160,7 +162,7 @@ class DataPlane:
         self.monitor = self._create_monitor()
         self.monitor.start()
         self._publisher = background.spawn(self._publish_forever)
-        self._statsd = StatsdExporter("gateway", settings.statsd, worker, self._publish)
+        self._statsd = StatsdExporter("gateway", settings.statsd, worker, self._publish_paced)
         return data_listeners
 
     def reconfigure(self, settings: Gateway, maybe_yield: YieldCallback) -> None:
@@ -176,7 +178,7 @@ class DataPlane:
         """
         before = self.settings
         self._is_starting = False  # The new settings' targets must not delay readiness, as those at start-up do.
-        self._publish()  # Record the final counts of the upstreams and limits that the new settings replace.
+        self._publish(maybe_yield)  # Record the final counts of the upstreams and limits that the new settings replace.
         self._apply_settings(settings, maybe_yield)
         self.settings = settings
         self._engine_metrics.retry_overflowed()
@@ -196,7 +198,7 @@ class DataPlane:
         self.metrics_registry.resign()
         self._upstreams.stop_checks()
         self.proxy.drain()
-        self._publish()
+        self._publish(no_yield)
 
     def drained(self) -> bool:
         return not self.proxy.connections
@@ -220,7 +222,7 @@ class DataPlane:
         if self._tracer is not None:
             self._tracer.stop()
         self._statsd.stop()
-        self._publish()
+        self._publish(no_yield)
         self.proxy.close_log()
 
     def reopen_logs(self) -> None:
@@ -246,8 +248,9 @@ class DataPlane:
     def share_purges(self) -> str | None:
         return self._sharing.flush_purges() if self._sharing else None
 
+    @periodic()
     def status(self) -> dict[str, Any]:
-        self._publish()
+        self._publish(checkpoint)
         return {
             "pid": os.getpid(),
             **self.fleet.status(),
@@ -257,14 +260,15 @@ class DataPlane:
         }
 
     def recent_requests(self, kind: Kind) -> list[RecentRequest]:
-        self._publish()
+        self._publish_paced()
         return self._recent.read(kind)
 
     def routes(self) -> list[dict[str, Any]]:
         return describe_routes(self.settings)
 
+    @periodic()
     def upstreams(self) -> list[dict[str, Any]]:
-        self._publish()  # Otherwise a connection that has just become busy would still be reported as idle.
+        self._publish(checkpoint)  # Otherwise a connection that has just become busy would still be reported as idle.
         return self._engine_metrics.upstreams(self._workers.read())
 
     def limits(self) -> dict[str, Any]:
@@ -302,7 +306,9 @@ class DataPlane:
         return self.auth.status() if self.auth else []
 
     def exposition(self, accept: str | None) -> tuple[str, bytes]:
-        self._publish()
+        self._publish_paced()
+        if self.metrics_registry.series_count > INLINE_SERIES_MAX:
+            return in_thread(self.metrics_registry.exposition, accept)
         return self.metrics_registry.exposition(accept)
 
     # --- Internals ---
@@ -313,7 +319,7 @@ class DataPlane:
             Current(observe_data_directory),
             ProcessCheck(),
             FleetCheck(self.fleet),
-            UpstreamCheck(lambda: (member.engine for member in self._upstreams), metrics, PREFIX),
+            UpstreamCheck(lambda: (member.engine for member in self._upstreams.paced()), metrics, PREFIX),
             RouteCheck(self.history.counts, self._recent.read, metrics, PREFIX),
             CertificateCheck(metrics, PREFIX),
             *metric_checks(metrics, PREFIX),
@@ -436,33 +442,41 @@ class DataPlane:
             )
 
     def _publish_forever(self) -> None:
-        """Do the worker's periodic housekeeping and publish its metrics, once per second."""
         while True:
             background.wait_for_tick(PUBLISH_SECONDS)
-            self._limits.reclaim()
-            self._upstreams.touch()
-            self._upstreams.report()
-            self._pending_first_checks()  # This ends the start-up phase even if nothing polls /readyz.
-            self.proxy.sweep()
-            self._publish()
-            self._engine_metrics.report(self.settings)
-            names_in_use = {"route": self.history.counts.names, "limit": self.settings.rate_limits}
-            # If series of removed routes, limits or targets were freed, those that found no room can register now.
-            if self._cleanup.run(names_in_use, self._upstreams):
-                self._engine_metrics.retry_overflowed()
-                self.proxy.retry_metrics()
+            with periodic():
+                self._do_housekeeping()
+
+    def _do_housekeeping(self) -> None:
+        """Maintain the worker's shared state, and publish its metrics. A reload can come between any two steps."""
+        self._limits.reclaim()
+        self._upstreams.touch()
+        self._upstreams.report()
+        self._pending_first_checks()  # This ends the start-up phase even if nothing polls /readyz.
+        self.proxy.sweep()
+        self._publish(checkpoint)
+        self._engine_metrics.report(self.settings)
+        names_in_use = {"route": self.history.counts.names, "limit": self.settings.rate_limits}
+        # If series of removed routes, limits or targets were freed, those that found no room can register now.
+        if self._cleanup.run(names_in_use, self._upstreams):
+            self._engine_metrics.retry_overflowed()
+            self.proxy.retry_metrics()
 
     def _follow_routes(self) -> None:
         self.history.counts.follow(route_name(index, route) for index, route in enumerate(self.settings.routes))
 
-    def _publish(self) -> None:
+    @periodic()
+    def _publish_paced(self) -> None:
+        self._publish(checkpoint)
+
+    def _publish(self, maybe_yield: YieldCallback) -> None:
         """Copy the proxy engine's statistics to this worker's shared metrics."""
         self._limits.publish()
         self.fleet.publish()
         self._spool.publish()
         if self._tls is not None:
             self._tls.publish()
-        self._engine_metrics.publish()
+        self._engine_metrics.publish(maybe_yield)
         self._workers.publish(self._engine_metrics.worker())
         # Under `fastcore up`, a developer watches the server log, so failed requests go there if no access log has
         # them.

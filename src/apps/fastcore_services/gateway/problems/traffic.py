@@ -12,7 +12,14 @@ from fastcore_services.common.problems.outcomes import LONG_MEMORY_SECONDS, Outc
 from fastcore_services.common.problems.wording import count, duration, quote
 from fastcore_services.common.runtime.time_slice import checkpoint
 from fastcore_services.gateway.problems.conditions import ENDPOINT_DOWN, ERRORS, SLOW, UPSTREAM_DOWN
-from fastcore_services.gateway.statistics.counts import COUNTERS, UNROUTED, RouteCounts
+from fastcore_services.gateway.statistics.counts import (
+    COUNTERS,
+    UNROUTED,
+    Counts,
+    PackedCounts,
+    RouteCounts,
+    unpack_counts,
+)
 from fastcore_services.gateway.statistics.recent_requests import Kind, RecentRequest
 
 ERROR_SHARE = 0.02
@@ -56,7 +63,7 @@ class UpstreamCheck(Check):
         silent = {window.subject: window for window in self._attempts.without_success()}
         unreachable = {window.subject for window in self._connects.failing()}
         in_use = self._in_use.totals() if silent else {}
-        for upstream in list(self._upstreams()):
+        for upstream in self._upstreams():
             name = upstream.name
             endpoints = upstream.endpoints()
             down = [endpoint["address"] for endpoint in endpoints if _is_down(endpoint)]
@@ -72,7 +79,6 @@ class UpstreamCheck(Check):
             elif len(endpoints) > 1 and down:
                 summary = f"{described} has {len(down)} of {count(len(endpoints), 'target')} down: {_list(down)}."
                 yield ENDPOINT_DOWN.observed(summary, name)
-            checkpoint()
 
 
 def _is_down(endpoint: dict[str, object]) -> bool:
@@ -114,17 +120,11 @@ class RouteCheck(Check):
         self._slow_upstreams = Outcomes()
 
     def sample(self, now: float) -> None:
-        errors = {}
-        slow = {}
-        for route, counts in self._counts.read().items():
-            # A stranger can cause a 501 or 505 at will, before a route is chosen.
-            if route != UNROUTED:
-                requests = counts[COUNTERS.index("requests")]
-                errors[route] = Totals(requests, counts[COUNTERS.index("errors")])
-                slow[route] = Totals(requests, count_slower(self._counts.buckets(counts), SLOW_SECONDS))
-            checkpoint()
-        self._errors.record(now, errors)
-        self._slow_requests.record(now, slow)
+        routes = self._counts.read()
+        # A stranger can cause a 501 or 505 at will, before a route is chosen.
+        routes.pop(UNROUTED, None)
+        self._errors.record_each(now, _totals_of(routes, _count_errors))
+        self._slow_requests.record_each(now, _totals_of(routes, self._count_slow))
         self._slow_upstreams.record(now, self._upstream_times.totals(SLOW_SECONDS))
 
     def observe(self) -> Iterator[Observation]:
@@ -142,6 +142,21 @@ class RouteCheck(Check):
             for window in slow:
                 outcome = f"were slow, taking {SLOW_SECONDS:g} seconds or more"
                 yield _observe_route(SLOW, window, outcome, requests)
+
+    def _count_slow(self, counts: Counts) -> int:
+        return count_slower(self._counts.buckets(counts), SLOW_SECONDS)
+
+
+def _count_errors(counts: Counts) -> int:
+    return counts[COUNTERS.index("errors")]
+
+
+def _totals_of(
+    routes: dict[str, PackedCounts], count_failures: Callable[[Counts], int]
+) -> Iterator[tuple[str, Totals]]:
+    for route, packed in routes.items():
+        counts = unpack_counts(packed)
+        yield route, Totals(counts[COUNTERS.index("requests")], count_failures(counts))
 
 
 def _observe_route(condition: Condition, window: Window, outcome: str, requests: list[RecentRequest]) -> Observation:

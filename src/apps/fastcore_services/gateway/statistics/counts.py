@@ -6,6 +6,7 @@ import itertools
 import math
 import operator
 import zlib
+from array import array
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
 
@@ -30,6 +31,16 @@ _METRIC_COLUMNS = {
 
 Counts = list[int]
 """The values of COUNTERS, followed by the bucket counts of the latency histogram."""
+PackedCounts = bytes
+"""The form in which counts are kept. Lists or arrays of all routes would cause a garbage collection every second."""
+
+
+def pack_counts(counts: Iterable[int]) -> PackedCounts:
+    return array("Q", counts).tobytes()
+
+
+def unpack_counts(packed: PackedCounts) -> Counts:
+    return array("Q", packed).tolist()
 
 
 @dataclass(slots=True)
@@ -40,7 +51,7 @@ class _RouteSeries:
     known: set[tuple[str, str | None]] = field(default_factory=set)
     """The metric and the status code of each counter."""
     observed: int = 0
-    counts: Counts | None = None
+    counts: PackedCounts | None = None
 
 
 class RouteCounts:
@@ -63,9 +74,10 @@ class RouteCounts:
         self._routes = {name: series for name, series in self._routes.items() if name in self.names}
         self._changes = None
 
-    def read(self) -> dict[str, Counts]:
-        """Return the counts since the gateway started, for each route that has had a request. Do not modify them."""
+    def read(self) -> dict[str, PackedCounts]:
+        """Return the counts since the gateway started, for each route that has had a request."""
         self._discover()
+        found = {}
         for name, series in list(self._routes.items()):
             latency = series.latency.value
             # The engine records the latency last, so the other counters of an idle route need not be read again.
@@ -78,9 +90,11 @@ class RouteCounts:
                 counts[COUNTERS.index("requests")] = latency.count
                 counts += [count for _, count in latency.buckets()]
                 series.observed = latency.count
-                series.counts = counts if any(counts) else None
+                series.counts = pack_counts(counts) if any(counts) else None
+            if series.counts:
+                found[name] = series.counts
             checkpoint()
-        return {name: series.counts for name, series in self._routes.items() if series.counts}
+        return found
 
     def id_of(self, route: str) -> str | None:
         """Return a short ID of `route` that is the same in all workers, or None if `read` has found no series of it."""
@@ -95,11 +109,11 @@ class RouteCounts:
         found = {COUNTERS[column] for column, _ in series.counters} if series else set()
         return {*QUANTILES, *_STATUS_COLUMNS.values(), *found} if found else set()
 
-    def total(self, routes: Iterable[Counts]) -> Counts:
+    def total(self, routes: Iterable[PackedCounts]) -> Counts:
         """Return the sum of the counts of several routes."""
         total = self.zero
         for counts in routes:
-            total = list(map(operator.add, total, counts, strict=False))
+            total = list(map(operator.add, total, unpack_counts(counts), strict=False))
             checkpoint()
         return total
 
@@ -131,14 +145,13 @@ class RouteCounts:
         if registry_version == self._changes:
             return
         names = self.names
-        families = {family.name.removeprefix(f"{self._prefix}_"): family.samples for family in self._metrics.collect()}
-        for labels, _ in families["request_duration_seconds"]:
+        for labels, _ in self._metrics.samples(f"{self._prefix}_request_duration_seconds"):
             route = labels.get("route", "")
             if route in self.names and route not in self._routes:
                 self._routes[route] = _RouteSeries(self._latency(route))
             checkpoint()
         for metric, column in _METRIC_COLUMNS.items():
-            for labels, _ in families.get(metric, ()):
+            for labels, _ in self._metrics.samples(f"{self._prefix}_{metric}"):
                 key = (metric, labels.get("code"))
                 series = self._routes.get(labels.get("route", "#overflow"))
                 if series and key not in series.known:

@@ -14,9 +14,9 @@ import msgspec
 from fastcore.sharedcache import SharedCache
 from fastcore_services.common.control.time_series import Recorder, Rows, TimeSeries
 from fastcore_services.common.runtime.time_slice import checkpoint
-from fastcore_services.gateway.statistics.counts import Counts, RouteCounts
+from fastcore_services.gateway.statistics.counts import PackedCounts, RouteCounts, pack_counts, unpack_counts
 
-Sample = dict[str, Counts]
+Sample = dict[str, PackedCounts]
 """The counts of each route that has had a request, by route ID."""
 
 
@@ -39,7 +39,11 @@ class SharedTimeSeries(TimeSeries):
         self._clock = clock
 
     def append(self, at: float, total: Sequence[float], labelled: Mapping[str, Sequence[float]]) -> None:
-        routes = msgspec.msgpack.encode({label: _pack(row) for label, row in labelled.items()})
+        packed_rows = {}
+        for label, row in labelled.items():
+            packed_rows[label] = _pack(row)
+            checkpoint()
+        routes = msgspec.msgpack.encode(packed_rows)
         step = _Step(at, _pack(total), msgspec.Raw(routes))
         number = int(at // self.step)
         self._store.set(self._key(number), msgspec.msgpack.encode(step))
@@ -65,8 +69,11 @@ class SharedTimeSeries(TimeSeries):
         steps_per_minute = 60 // self.step
         for number in range(newest, newest - steps_per_minute - 1, -1):
             if step := self._load(number):
-                rows = msgspec.msgpack.decode(step.routes)
-                return {label: array("f", row) for label, row in rows.items()}
+                rows: dict[str, Sequence[float]] = {}
+                for label, row in msgspec.msgpack.decode(step.routes).items():
+                    rows[label] = array("f", row)
+                    checkpoint()
+                return rows
         return {}
 
     def _key(self, number: int) -> bytes:
@@ -112,34 +119,60 @@ class TrafficHistory(Recorder[Sample]):
         """
         if not self._is_leader():
             return
-        sample = {str(self.counts.id_of(route)): counts for route, counts in self.counts.read().items()}
+        sample = {}
+        for route, counts in self.counts.read().items():
+            route_id = self.counts.id_of(route)
+            if route_id is not None:  # Otherwise a reload has removed the route since it was read.
+                sample[route_id] = counts
+            checkpoint()
         for name in self.spans:
             data = self._store.get(b"previous:" + name.encode())
             # A stored sample that this worker did not write comes from an earlier leader, so continue from it.
             if data and data != self._encoded.get(name):
                 self._encoded[name] = data
-                self._previous[name] = msgspec.msgpack.decode(data)
+                self._previous[name] = _decode_sample(data)
         self._record(self._clock(), sample)
+        encoded = b""
         for name, (at, previous) in self._previous.items():
             # This span has just started a new step from `sample`, so a later leader needs it.
             if previous is sample:
-                self._encoded[name] = msgspec.msgpack.encode((at, sample))
-                self._store.set(b"previous:" + name.encode(), self._encoded[name])
+                encoded = encoded or _encode_sample(at, sample)
+                self._encoded[name] = encoded
+                self._store.set(b"previous:" + name.encode(), encoded)
 
     def _make_rows(self, previous: Sample, current: Sample, seconds: float) -> Rows:
         """Return the row of all traffic between two samples, and the rows of the routes that had any."""
+        zero = pack_counts(self.counts.zero)
         increases = []
         rows = {}
         for route, counts in current.items():
-            before = previous.get(route, self.counts.zero)
+            before = previous.get(route, zero)
             if counts != before:
+                pairs = zip(unpack_counts(counts), unpack_counts(before), strict=True)
                 # During a change of leader, the stored sample may be slightly newer than this one.
-                increase = [new - old if new > old else 0 for new, old in zip(counts, before, strict=True)]
-                increases.append(increase)
+                increase = [new - old if new > old else 0 for new, old in pairs]
+                increases.append(pack_counts(increase))
                 rows[route] = self.counts.row(increase, seconds)
             checkpoint()
         total = self.counts.total(increases)
         return self.counts.row(total, seconds), rows
+
+
+def _encode_sample(at: float, sample: Sample) -> bytes:
+    routes = {}
+    for route, counts in sample.items():
+        routes[route] = msgspec.Raw(msgspec.msgpack.encode(unpack_counts(counts)))
+        checkpoint()
+    return msgspec.msgpack.encode((at, routes))
+
+
+def _decode_sample(data: bytes) -> tuple[float, Sample]:
+    at, routes = msgspec.msgpack.decode(data, type=tuple[float, dict[str, msgspec.Raw]])
+    sample = {}
+    for route, counts in routes.items():
+        sample[route] = pack_counts(msgspec.msgpack.decode(counts))
+        checkpoint()
+    return at, sample
 
 
 def _pack(row: Sequence[float]) -> bytes:

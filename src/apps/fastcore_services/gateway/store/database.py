@@ -66,8 +66,10 @@ class Database(Session, Protocol):
 def run_for_rows(session: Session, statement: str, rows: Iterable[Sequence[object]]) -> list[Row]:
     """Execute a statement that contains `Session.rows_of` once for each chunk of `rows`, and return all results."""
     results = []
-    for chunk in chunks(rows, CHUNK_ROWS):
-        results += session.run(statement, msgspec.json.encode(chunk).decode())
+    # Each row is encoded at once, because thousands of waiting tuples would cause a garbage collection.
+    for chunk in chunks(map(msgspec.json.encode, rows), CHUNK_ROWS):
+        json_array = b"[%b]" % b",".join(chunk)
+        results += session.run(statement, json_array.decode())
     return results
 
 

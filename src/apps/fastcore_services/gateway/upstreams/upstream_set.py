@@ -15,12 +15,13 @@ from fastcore._internal.proxy import Endpoint, Proxy, Upstream
 from fastcore.metrics import Metrics
 from fastcore.shm import Region
 from fastcore_services.common.process import web_location
+from fastcore_services.common.runtime.time_slice import checkpoint
 from fastcore_services.gateway.config.forward_auth import service_upstream_name
 from fastcore_services.gateway.config.model import Gateway, Target
 from fastcore_services.gateway.config.model import Upstream as UpstreamModel
 from fastcore_services.gateway.config.tls import upstream_context
 from fastcore_services.gateway.data.tls import HealthCheckTls
-from fastcore_services.gateway.reload.compiled import YieldCallback
+from fastcore_services.gateway.reload.compiled import YieldCallback, no_yield
 from fastcore_services.gateway.upstreams.event_log import EventLog
 from fastcore_services.gateway.upstreams.health import HealthChecker, engine_health
 from fastcore_services.gateway.upstreams.metrics import UpstreamMetrics
@@ -70,6 +71,18 @@ class UpstreamSet:
     def __iter__(self) -> Iterator[ManagedUpstream]:
         return iter(self._members.values())
 
+    def paced(self, maybe_yield: YieldCallback = checkpoint) -> Iterator[ManagedUpstream]:
+        """Iterate over the upstreams, and call `maybe_yield` before each.
+
+        A reload can come between two steps. Each upstream is in effect when it is returned: a removed one is skipped,
+        and a replacement takes the place of its predecessor. An added one is left to the next iteration.
+        """
+        for name in list(self._members):
+            maybe_yield()
+            member = self._members.get(name)
+            if member is not None:
+                yield member
+
     def prepare(self, settings: Gateway, maybe_yield: YieldCallback) -> dict[str, ManagedUpstream]:
         """Build the upstreams for a new configuration, and return them by name. New ones start their DNS lookups.
 
@@ -118,14 +131,16 @@ class UpstreamSet:
 
     def touch(self) -> None:
         """Mark the upstreams' health records in shared memory as still in use, so that their space is not reused."""
-        for engine in (*(member.engine for member in self), *self._retired):
+        for member in self.paced():
+            member.engine.touch()
+        for engine in self._retired:
             engine.touch()
 
     def report(self, *, final: bool = False) -> None:
         """Log the upstreams' failures, and resolve their host names again, because a failed target may have moved."""
         for engine in self._retired:
             self._events.collect(engine)
-        for member in self:
+        for member in self.paced(no_yield if final else checkpoint):
             if self._events.collect(member.engine):
                 member.resolver.refresh()
             if member.model.breaker:
