@@ -8,14 +8,16 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.installation import Installation, build_environ, run_build
+from tests.support.installation import Installation, build_environ, fake_programs, run_build
 from tests.support.processes import ROOT
 
 
 @pytest.fixture(scope="session")
 def built(tmp_path_factory: pytest.TempPathFactory) -> Path:
     directory = tmp_path_factory.mktemp("dist")
-    run_build(ROOT / "tools/dist", sys.executable, directory, env=build_environ(PYTHONS=sys.executable))
+    # These wheels are not released, so the machine's libraries may be outdated. With empty lists, apt knows no update.
+    path = fake_programs(tmp_path_factory.mktemp("bin"), {"apt-get": "true", "dnf": "true"})
+    run_build(ROOT / "tools/dist", sys.executable, directory, env=build_environ(PYTHONS=sys.executable, PATH=path))
     return directory
 
 

@@ -67,6 +67,14 @@ def build_environ(**variables: str) -> dict[str, str]:
     return inherited | variables
 
 
+def fake_programs(directory: Path, scripts: dict[str, str]) -> str:
+    """Return a value for PATH on which these shell scripts replace the programs of the same names."""
+    for name, script in scripts.items():
+        (directory / name).write_text(f"#!/bin/sh\n{script}\n")
+        (directory / name).chmod(0o755)
+    return f"{directory}:{os.environ['PATH']}"
+
+
 def hide_headers(directory: Path, *headers: str) -> str:
     """Return a value for CPATH that makes the compiler fail on each of `headers`, as if it were not installed."""
     for header in headers:

@@ -39,7 +39,7 @@ def test_version_flag_prints_the_version(capsys: pytest.CaptureFixture[str]) -> 
     with pytest.raises(SystemExit) as exit_:
         main(["--version"])
     assert exit_.value.code == 0
-    assert capsys.readouterr().out == f"fastcore {__version__}\n"
+    assert capsys.readouterr().out.startswith(f"fastcore {__version__}\n")
 
 
 @pytest.mark.parametrize(
@@ -263,11 +263,16 @@ def test_closed_standard_descriptors_are_opened_on_the_null_device() -> None:
     assert subprocess.run(command, capture_output=True, text=True).stderr.endswith("/dev/null /dev/null\n")
 
 
-def test_cli_runs_as_a_module() -> None:
+def test_cli_runs_as_a_module_and_lists_the_versions_of_its_libraries() -> None:
     out = subprocess.run(
         [sys.executable, "-m", "fastcore_services.cli.main", "--version"], capture_output=True, text=True, check=True
     )
-    assert out.stdout == f"fastcore {__version__}\n"
+    first, *lines = out.stdout.splitlines()
+    assert first == f"fastcore {__version__}"
+    libraries = {name: (version, Path(file)) for name, version, file in (line.split(maxsplit=2) for line in lines)}
+    assert list(libraries) == ["OpenSSL", "nghttp2", "zlib", "Brotli", "RE2", "Lua", "lua-bitop"]
+    assert all(file.is_file() and file.name.startswith("lib") for _, file in libraries.values())
+    assert all(libraries[name][0].count(".") >= 1 for name in ("OpenSSL", "nghttp2", "zlib", "Brotli", "Lua"))
 
 
 @pytest.mark.parametrize(

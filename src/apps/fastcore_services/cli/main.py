@@ -41,6 +41,15 @@ PARTIAL_BUILD = (
 )
 
 
+class _ShowVersions(argparse.Action):
+    def __call__(self, parser: argparse.ArgumentParser, *_: object, **__: object) -> None:
+        # Imported lazily, because no other command needs it.
+        from fastcore_services.cli.native_libraries import describe_libraries
+
+        print(f"fastcore {__version__}", *describe_libraries(), sep="\n")
+        parser.exit()
+
+
 def parser(commands: Collection[str] = SUMMARIES, *, with_subcommands: bool = True) -> argparse.ArgumentParser:
     """Build the argument parser. Only `commands` can be parsed, because importing a command loads its service.
 
@@ -52,7 +61,13 @@ def parser(commands: Collection[str] = SUMMARIES, *, with_subcommands: bool = Tr
         epilog=EPILOG,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
-    root.add_argument("--version", action="version", version=f"fastcore {__version__}")
+    root.add_argument(
+        "--version",
+        action=_ShowVersions,
+        nargs=0,
+        default=argparse.SUPPRESS,
+        help="show the versions of fastcore and its C libraries",
+    )
     subparsers = root.add_subparsers(metavar="COMMAND", required=True)
     for name, summary in SUMMARIES.items():
         if name in commands:
