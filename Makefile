@@ -237,7 +237,7 @@ fuzz: ## build every fuzzer in cext/fuzz and run each for FUZZ_SECONDS (60); new
 fuzz-servers: asan-build build/asan/libfuzzer.so ## fuzz each server in FUZZ_TARGETS from its sockets, for FUZZ_SECONDS of CPU time
 	for target in $(FUZZ_TARGETS); do $(PY) -m tests.support.fuzz $$target --seconds $(FUZZ_SECONDS) || exit; done
 
-fuzz-cover: asan-build ## the lines of cext that the server fuzzers reach, by directory and file
+fuzz-cover: asan-build ## the lines of cext that each server fuzzer reaches, by directory and file
 	$(PY) -m tests.support.fuzz $(FUZZ_TARGETS) --cover
 
 build/asan/libfuzzer.so:

@@ -15,7 +15,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 from tests.support.fuzz.conversation import ACTIONS, FILLER, IDENTIFIER, steps
-from tests.support.fuzz.coverage import clear_coverage, print_coverage
+from tests.support.fuzz.coverage import clear_coverage, print_coverage, read_coverage
 from tests.support.fuzz.engine import Counters, generate_inputs
 from tests.support.fuzz.target import CORPUS, TARGETS, Target, read_inputs, running, write_inputs
 from tests.support.processes import ROOT
@@ -144,16 +144,17 @@ def main() -> None:
     mode = parser.add_mutually_exclusive_group(required=True)
     mode.add_argument("--seconds", type=float, help="fuzz one target for this CPU time")
     mode.add_argument("--minimize", action="store_true", help="update the corpus in git")
-    mode.add_argument("--cover", action="store_true", help="print the line coverage of the corpus")
+    mode.add_argument("--cover", action="store_true", help="print the line coverage of each corpus")
     mode.add_argument("--replay", type=Path, metavar="FILE", help="play a finding, and print the server's output")
     options = parser.parse_args()
     if options.seconds and len(options.targets) > 1:
         parser.error("--seconds takes one target, because libFuzzer runs only once in a process")
     # The driver and the servers take turns, which is much cheaper on a single CPU.
     os.sched_setaffinity(0, {int(Path("/proc/self/stat").read_text().split()[38])})
-    if options.cover:
-        clear_coverage()
+    coverage_by_fuzzer = {}
     for name in options.targets:
+        if options.cover:
+            clear_coverage()
         run = Run(name, RESET_INTERVAL if options.seconds or options.replay else 1)
         summary = ""
         with run.started(measures_lines=options.cover, records_allocations=bool(options.replay)):
@@ -169,8 +170,10 @@ def main() -> None:
                 for data in run.seeds() + run.grown_inputs():
                     run.play(data)
         print(f"{name}: no finding in {run.count} inputs{summary}", flush=True)
+        if options.cover:
+            coverage_by_fuzzer[name] = read_coverage()
     if options.cover:
-        print_coverage()
+        print_coverage(coverage_by_fuzzer)
 
 
 if __name__ == "__main__":
