@@ -33,7 +33,7 @@ BENCHMARKS = {
         "key before it replies. Redis does so in stack-synced, and has its defaults in stack-default. The application "
         "is the web process. The servers are all but the web process and the job processes.",
     ),
-    "gateway": Benchmark("perf.load.gateway.http1", "Gateway", f"{SHORT} --idle 500", PROXY),
+    "gateway": Benchmark("perf.load.gateway.http1", "Gateway", f"{SHORT} --idle 500 --latency-seconds 1", PROXY),
     "tls": Benchmark(
         "perf.load.gateway.tls", "Gateway, TLS", SHORT,
         f"{PROXY} The certificate, TLS version, cipher suite, key exchange and session ticket setting are equal.",
@@ -68,11 +68,14 @@ BENCHMARKS = {
     "gunicorn": Benchmark("perf.load.worker.stock_gunicorn", "Services under stock gunicorn", SHORT, BASELINE),
     "tasks": Benchmark(
         "perf.load.tasks.broker", "Task queue, the broker", "--seconds 0.5 --pairs 1 --jobs 20000",
-        "Both brokers sync to disk before they reply, except that beanstalkd does not in the delay and restart rows.",
+        "Both brokers sync to disk before they reply, except that beanstalkd does not in the delay and restart rows. "
+        "fastcore also syncs each lease, so that a power cut cannot start a running job again. A fetch and an "
+        "acknowledgement therefore take two syncs, against one in beanstalkd.",
     ),
     "tasks-python": Benchmark(
         "perf.load.tasks.end_to_end", "Task queue, Python workers and clients", "--seconds 0.5 --pairs 1",
-        "fastcore syncs to disk before it replies. Redis does so only with --synced-peers.",
+        "fastcore syncs to disk before it replies. Redis does so with --synced-peers, except that the rows of an "
+        "enqueue every 20 ms name it.",
     ),
     "tasks-celery": Benchmark(
         "perf.load.tasks.celery_bridge", "Task queue, Celery's tasks on the bridge", "--seconds 0.5 --pairs 1",
@@ -113,7 +116,7 @@ BENCHMARKS = {
     "kv": Benchmark(
         "perf.load.kv.standalone", "Key-value server", "--requests 4000 --pairs 1",
         "In the synced rows, all servers sync to disk before they reply (appendfsync always). In the others, none "
-        "has a log.",
+        "has a log unless the row says so. CPU time includes the child processes that rewrite a log.",
     ),
     "kv-commands": Benchmark(
         "perf.load.kv.commands", "Key-value server, by command", "--seconds 0.01 --pairs 1 --match ^Z",
@@ -194,11 +197,12 @@ SUITE = {
     "gateway": "--seconds 1 --only small,10k-logged,p99,connect,nginx,haproxy",
     "tls": "--seconds 1",
     "static": "--seconds 1",
-    "features": "--seconds 1 --only jwt,jwt-rs256,forged,forward-auth,window,json,tracing,cached,h2-h1,h2-h2,grpc",
+    "features": "--seconds 1 --only jwt,jwt-rs256,forged,forward-auth,window,json,tracing,cached,"
+    "h2-h1,h2-h2,h2-bearer,grpc",
     "periodic": "",
     "worker": "--seconds 1",
     "tasks": "--seconds 1 --only one,many,pickup",
-    "tasks-python": "--seconds 0.5 --only enqueue,done --synced-peers",
+    "tasks-python": "--seconds 0.5 --only enqueue,done,pickup --synced-peers",
     "tasks-postgres": "--seconds 1 --only sequential,done",
     "tasks-river": "--seconds 2",
     "realtime": "--seconds 1 --only fanout,bursts",

@@ -53,12 +53,17 @@ def publish(saved: Sequence[Result]) -> None:
 
     Raises:
         SystemExit: The results include only a part of the suite, so the documentation would mix several runs.
+            Or a loss has no cause. In both cases, nothing is written.
     """
     groups = group_results(result for result in saved if not result.failed)
     suite = {benchmark: groups.get(benchmark) for benchmark in map(BENCHMARKS.__getitem__, SUITE)}
     if any(suite.values()):
         if missing := [name for name in SUITE if not suite[BENCHMARKS[name]]]:
             raise SystemExit(f"--docs needs the results of the whole suite, but these are missing: {' '.join(missing)}")
+        unexplained = [label for each in suite.values() for label in tables.unexplained_losses(each or ())]
+        if unexplained:
+            advice = "--docs needs a cause for each loss; add these to perf/report/causes.py, and use --report-only:"
+            raise SystemExit("\n  ".join([advice, *unexplained]))
         CHART.write_text(headlines.plot(saved))
         RESULTS_PAGE.write_text(tables.replace_results(RESULTS_PAGE.read_text(), suite))
     replaced = {benchmark.module for benchmark in groups}

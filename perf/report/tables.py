@@ -6,12 +6,15 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from perf.catalog import Benchmark
+from perf.report.causes import find_cause
 from perf.support.results import Curve, Result, Row, format_number
 
 COLUMNS = ("what", "ours", "peer", "ratio", "range of the pairs", "pairs", "result")
 MARKS = ("<!-- results: written by `python -m perf.run --docs` -->", "<!-- end of results -->")
 POINTS_MAX = 8
 VERSION = re.compile(r"\d+(\.\d+)+")
+ALWAYS_SHOWN = re.compile(r"\(peer: (celery|haproxy-headers|system-nginx)\b")
+"""The peers whose rows appear beside the strongest one's: they do the same work as fastcore, or are what users have."""
 KIND_LABELS = {"baseline": "no peer: own baseline", "control": "control"}
 
 
@@ -35,24 +38,45 @@ def curve_cells(curve: Curve) -> list[list[str]]:
 
 
 def against_strongest_peers(rows: Iterable[Row]) -> list[Row]:
-    """Of the rows that differ only in their peer, keep the one with the lowest ratio."""
+    """Of the rows that differ only in their peer, keep the one with the lowest ratio, and those of ALWAYS_SHOWN."""
     kept: dict[str, Row] = {}
     for row in rows:
-        workload = re.sub(r" \(peer: [^)]*\)", "", row.label)
+        workload = row.label if ALWAYS_SHOWN.search(row.label) else re.sub(r" \(peer: [^)]*\)", "", row.label)
         if workload not in kept or (row.ratio or 0) < (kept[workload].ratio or 0):
             kept[workload] = row
     return list(kept.values())
 
 
-def _markdown_line(row: Row) -> str:
-    label, ours, peer, ratio, spread, *_ = row_cells(row)
-    ratio = f"**{ratio}**" if row.verdict == "loss" else ratio
-    return f"|{label}|{ours}|{peer}|{ratio}|{spread}|"
+def shown_rows(results: Iterable[Result]) -> list[Row]:
+    """Return the rows of one benchmark that docs/benchmarks.md shows."""
+    return against_strongest_peers(row for result in results for row in result.rows)
+
+
+def unexplained_losses(results: Iterable[Result]) -> list[str]:
+    """Return the labels of one benchmark's losses that would be shown without a cause."""
+    return [row.label for row in shown_rows(results) if row.verdict == "loss" and not find_cause(row.label)]
+
+
+def _markdown_table(rows: Sequence[Row]) -> str:
+    """Format the rows. If any is a loss, a last column gives the causes."""
+    has_losses = any(row.verdict == "loss" for row in rows)
+    lines = [
+        ["what", "ours", "peer", "ratio", "range", "cause of the loss"],
+        ["---", "--:", "--:", "--:", "--:", "---"],
+    ]
+    for row in rows:
+        label, ours, peer, ratio, spread, *_ = row_cells(row)
+        if row.verdict == "loss":
+            lines.append([label, ours, peer, f"**{ratio}**", spread, find_cause(row.label) or ""])
+        else:
+            lines.append([label, ours, peer, ratio, spread, ""])
+    if not has_losses:
+        lines = [cells[:-1] for cells in lines]
+    return "\n".join(f"|{'|'.join(cells)}|" for cells in lines)
 
 
 def _markdown_section(benchmark: Benchmark, results: Sequence[Result]) -> str:
-    rows = against_strongest_peers(row for result in results for row in result.rows)
-    table = "\n".join(["|what|ours|peer|ratio|range|", "|---|--:|--:|--:|--:|", *map(_markdown_line, rows)])
+    table = _markdown_table(shown_rows(results))
     notes = dict.fromkeys(f"Note: {note}" for result in results for note in result.notes)
     return "\n\n".join([f"### {benchmark.title}", f"`{results[0].command}`. {benchmark.guarantees}", *notes, table])
 

@@ -27,8 +27,10 @@ from perf.support import programs
 from perf.support.programs import ROOT as ROOT
 from perf.support.programs import version as version
 from perf.support.results import HEADER as HEADER
+from perf.support.results import P99_SECONDS_MIN as P99_SECONDS_MIN
 from perf.support.results import PAIRS as PAIRS
 from perf.support.results import Row as Row
+from perf.support.results import choose_percentile as choose_percentile
 from perf.support.results import format_number as format_number
 from perf.support.results import note as note
 from perf.support.results import row as row

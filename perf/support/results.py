@@ -4,6 +4,7 @@ import dataclasses
 import datetime
 import json
 import math
+import operator
 import os
 import platform
 import re
@@ -11,7 +12,7 @@ import shlex
 import statistics
 import subprocess
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Literal
@@ -23,6 +24,8 @@ DIRECTORY_VARIABLE = "BENCH_RESULTS"
 DEFAULT_DIRECTORY = ROOT / "build/benchmarks"
 QUICK_DIRECTORY = ROOT / "build/benchmarks-quick"
 PAIRS = 11
+P99_SECONDS_MIN = 10
+"""The shortest run whose p99 is compared. In runs of a second, the ratios of the pairs ranged from 0.02 to 5.3."""
 HEADER = "what | ours | peer | ratio"
 
 Kind = Literal["peer", "baseline", "control"]
@@ -107,6 +110,12 @@ def row(
     """Compare paired samples. For a result without a peer, use `Row(what, unit, value)`."""
     ratios = [_ratio(b, a) if less_is_better else _ratio(a, b) for a, b in zip(ours, peer, strict=True)]
     return Row(what, unit, statistics.median(ours), statistics.median(peer), statistics.median(ratios), ratios, kind)
+
+
+def choose_percentile(seconds: float) -> tuple[str, Callable[[Any], float]]:
+    """Return the unit of the latency to compare in runs of this length, and a function that reads it from a run."""
+    name = "p99" if seconds >= P99_SECONDS_MIN else "p50"
+    return f"{name} in ms", operator.attrgetter(f"{name}_ms")
 
 
 def _ratio(over: float, under: float) -> float:

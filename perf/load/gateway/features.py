@@ -16,9 +16,10 @@ usage: python -m perf.load.gateway.features [--seconds S] [--pairs N] [--users N
   cached         Cache hits of 99 bytes and 10 KB, compared with nginx's proxy_cache on tmpfs.
   shared-cache   Local misses that Redis has, and misses that are fetched and stored in both places.
   h2-h1, h2-h2   HTTP/2 clients (8 connections of 32 streams) with each kind of upstream, compared with HAProxy.
+  h2-bearer      Like h2-h2, with a bearer token of 200 bytes that is passed on unchecked.
   grpc           Unary calls with trailers on the same connections, compared with HAProxy.
 
-In the last three, `haproxy-headers` adds the eight headers that the gateway adds by default, and `haproxy` adds none.
+In the last four, `haproxy-headers` adds the eight headers that the gateway adds by default, and `haproxy` adds none.
 Without a peer, the baseline is the gateway's plain route with the same requests. Responses have 99 bytes, and HTTP/1.1
 clients use 64 connections. One worker runs on one core; the generator, the upstream and Redis share another. The CPU
 time of the gateway's helper threads and processes counts. Not covered: TLS, several workers and real networks.
@@ -281,6 +282,12 @@ def http2_both(rig: Rig) -> None:
     _compare_http2(rig, "HTTP/2 on both sides", proxies.haproxy_backend(rig.directory), ", http2: true")
 
 
+def http2_bearer(rig: Rig) -> None:
+    header = f"authorization: Bearer {secrets.token_urlsafe(150)}"
+    upstream = proxies.haproxy_backend(rig.directory)
+    _compare_http2(rig, "HTTP/2 on both sides, with a bearer token", upstream, ", http2: true", "-H", header)
+
+
 def grpc(rig: Rig) -> None:
     upstream = proxies.grpc_backend(rig.directory)
     options = "-d", str(rig.directory / "message"), "-H", "content-type: application/grpc", "-H", "te: trailers"
@@ -305,6 +312,7 @@ SCENARIOS: dict[str, Callable[[Rig], None]] = {
     "shared-cache": shared_cache,
     "h2-h1": http2_client,
     "h2-h2": http2_both,
+    "h2-bearer": http2_bearer,
     "grpc": grpc,
 }
 

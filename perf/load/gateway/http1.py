@@ -36,6 +36,7 @@ class Bench:
     seconds: float
     pairs: int
     idle: int
+    latency_seconds: float = loadlib.P99_SECONDS_MIN
     rows: list[Row] = field(default_factory=list)
     raw: dict[str, Any] = field(default_factory=dict)
 
@@ -83,21 +84,18 @@ def connect(bench: Bench, services: list[Service], label: str) -> None:
 
 
 def half_load(bench: Bench, services: list[Service], label: str) -> None:
-    """Measure p99 latency with both proxies at half the peak rate of the slower one."""
-    ours = services[0]
-    seconds = f"{round(bench.seconds * 1000)}ms"
+    """Measure the latency of all proxies at half the peak rate of the slowest one."""
+    ours, *peers = services
     peaks = {service.name: loadlib.wrk(service.url, 64, bench.seconds).rate for service in services}
-    bench.raw[f"{label}, half load"] = {"peaks": peaks}
-    for peer in services[1:]:
-        rate = max(1, int(min(peaks[ours.name], peaks[peer.name]) / 2))
-        options = ("-c", "64", "-d", seconds, "-w", "500ms", "-R", str(rate))
-        runs = loadlib.interleave(
-            [ours, peer], bench.pairs, lambda service, options=options: loadlib.bench(service.url, *options)
-        )
-        bench.raw[f"{label}, half load"][peer.name] = {"rate": rate, "runs": runs}
-        our_values, peer_values = ([run.p99_ms for run in runs[service.name]] for service in (ours, peer))
+    rate = max(1, int(min(peaks.values()) / 2))
+    options = ("-c", "64", "-d", f"{round(bench.latency_seconds * 1000)}ms", "-w", "500ms", "-R", str(rate))
+    runs = loadlib.interleave(services, bench.pairs, lambda service: loadlib.bench(service.url, *options))
+    bench.raw[f"{label}, half load"] = {"peaks": peaks, "rate": rate, "runs": runs}
+    unit, latency = loadlib.choose_percentile(bench.latency_seconds)
+    for peer in peers:
+        our_values, peer_values = ([latency(run) for run in runs[service.name]] for service in (ours, peer))
         title = f"{label}, {rate} requests/s (peer: {peer.name})"
-        bench.add(loadlib.row(title, "p99 in ms", our_values, peer_values, less_is_better=True))
+        bench.add(loadlib.row(title, unit, our_values, peer_values, less_is_better=True))
 
 
 def idle(bench: Bench, services: list[Service], label: str) -> None:
@@ -172,6 +170,9 @@ def run(bench: Bench, scenario: Scenario, peers: list[str]) -> None:
 def options(argv: list[str] | None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(description="compare the gateway with nginx, haproxy and caddy")
     parser.add_argument("--seconds", type=float, default=3, help="length of one run (3)")
+    parser.add_argument(
+        "--latency-seconds", type=float, default=loadlib.P99_SECONDS_MIN, help="length of one run of p99 (%(default)s)"
+    )
     parser.add_argument("--pairs", type=int, default=loadlib.PAIRS, help="interleaved runs of each contender (11)")
     parser.add_argument("--idle", type=int, default=IDLE_CONNECTIONS, help="idle connections (10000)")
     parser.add_argument(
@@ -200,7 +201,7 @@ def main(argv: list[str] | None = None) -> None:
     programs.require("nginx", "wrk")
     hard = loadlib.raise_file_limit()
     # haproxy reserves two descriptors per connection.
-    bench = Bench(args.seconds, args.pairs, min(args.idle, hard // 2 - 200))
+    bench = Bench(args.seconds, args.pairs, min(args.idle, hard // 2 - 200), args.latency_seconds)
     if loadlib.SERVER_CORE == loadlib.LOAD_CORE:
         loadlib.note("only one core is available, so the server and the generator share it")
     print(loadlib.HEADER)

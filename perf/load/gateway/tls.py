@@ -3,7 +3,7 @@
 usage: python -m perf.load.gateway.tls [--seconds S] [--pairs N] [--only NAMES] [--key ecdsa|rsa] [--no-tickets]
 
   handshakes  A full handshake and one 99-byte response per connection, 1,000 times for each of --seconds. The current
-              nginx has its own OpenSSL, so the system's nginx, which links the same one as the gateway, also runs.
+              nginx has its own OpenSSL, so the system's nginx also runs. The versions name the gateway's OpenSSL.
   10k         10 KB bodies over HTTP/1.1, on 64 connections.
   10k-http2   10 KB bodies over HTTP/2, on 8 connections of 16 streams.
   1m          1 MB bodies over HTTP/1.1, on 16 connections. Encryption dominates, so the system's nginx runs too.
@@ -20,6 +20,7 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
+from fastcore_services.cli.native_libraries import describe_libraries
 from perf.load.gateway import proxies
 from perf.load.gateway.http1 import Bench
 from perf.support import loadlib, programs
@@ -93,6 +94,7 @@ def main(argv: list[str] | None = None) -> None:
     programs.require("nginx", "h2load", "openssl")
     versions = {
         "h2load": loadlib.version("h2load", "--version"),
+        "fastcore-openssl": next(line for line in describe_libraries() if line.startswith("OpenSSL")),
         "system-openssl": loadlib.version("openssl", "version"),
     }
     variant = f"{args.key.upper()}, tickets {'off' if args.no_tickets else 'on'}"

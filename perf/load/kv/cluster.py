@@ -231,6 +231,8 @@ def measure(cluster: Cluster, workload: Workload) -> Run:
 
 @dataclass
 class Table:
+    seconds: float
+    """The length of a run."""
     rows: list[Row] = field(default_factory=list)
     raw: dict[str, Any] = field(default_factory=dict)
 
@@ -239,7 +241,7 @@ class Table:
         self.raw[label] = measured
         metrics: list[tuple[str, Callable[[Run], float], bool]] = [
             ("requests/s", lambda run: run.rate, False),
-            ("p99 in ms", lambda run: run.p99_ms, True),
+            (*loadlib.choose_percentile(self.seconds), True),
             ("requests per server CPU-second", lambda run: run.requests / run.server_cpu, False),
         ]
         if writes:
@@ -251,7 +253,7 @@ class Table:
 
 
 def compare(mode: str, args: argparse.Namespace) -> Table:
-    table = Table()
+    table = Table(args.seconds)
     with tempfile.TemporaryDirectory(dir=args.directory) as name, ExitStack() as stack:
         directory = Path(name)
         generator = stack.enter_context(cprogram.built("load/kv/etcd_load", "base/hist.c", libraries=["-lnghttp2"]))

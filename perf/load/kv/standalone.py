@@ -6,7 +6,10 @@ The server runs on one core and the clients on another. There are a million keys
 
   memory   Commands per CPU-second for GET and SET without persistence, unpipelined and in pipelines of 16.
   durable  Synced SETs per second from 50 clients (the peers: appendfsync always).
-  mixed    p99 of GET, with 45 clients reading and 5 sending synced SETs.
+  mixed    Latency of GET, with 45 clients reading and 5 sending synced SETs.
+  large    Commands per CPU-second for SET of 16 KB on 10,000 keys: with synced writes, with a log that is synced once a
+           second, and without a log. A run lasts until the server has finished its snapshot or the rewrite of its log,
+           and the CPU time of Redis's child processes counts.
   transactions
            Transactions per second from one connection that sends 200 times MULTI, INCR, EXPIRE and EXEC in each
            write, with syncs delayed by 2 ms. Also through a follower of three nodes, against the same single peers.
@@ -14,7 +17,7 @@ The server runs on one core and the clients on another. There are a million keys
 `durable` and `mixed` are repeated with syncs delayed by 1 and 4 ms (slow_disk.c), because a virtual disk syncs so
 fast that group commit hardly matters.
 
-Not covered: other commands, larger values, real networks.
+Runs of at least ten seconds compare the p99, and shorter ones the median. Not covered: other commands, real networks.
 """
 
 import argparse
@@ -32,13 +35,19 @@ from typing import Any
 
 from fastcore_services.cli.kv.cluster import write_settings
 from fastcore_services.kv.config import checked
+from perf.load.kv import redis_benchmark
 from perf.load.kv.cluster import NODES
 from perf.load.kv.forwarding import find_port
+from perf.load.kv.slow_disk import slow_down_syncs
 from perf.load.tasks import servers
-from perf.support import cprogram, loadlib, programs
+from perf.support import loadlib, programs
 from perf.support.loadlib import ROOT, SOURCES, Row, Service, fastcore_command, free_port, version
 
 KEYS = 1_000_000
+LARGE_KEYS = 10_000
+LARGE_BYTES = 16 * 1024
+IDLE_SECONDS = 0.2
+IDLE_SHARE = 0.1  # A server that uses less of a core for IDLE_SECONDS has no background work left.
 TRANSACTIONS = 200
 TRANSACTION_SYNC_MS = 2
 
@@ -80,6 +89,11 @@ class Bench:
             self.rows.append(loadlib.row(f"{label} (peer: {name})", unit, ours, values, less_is_better=less_is_better))
             print(self.rows[-1], flush=True)
 
+    def compare_latency(self, label: str, measured: dict[str, list[Run]]) -> None:
+        shortest = min(run.requests / run.rate for runs in measured.values() for run in runs)
+        unit, latency = loadlib.choose_percentile(shortest)
+        self.compare(label, unit, measured, latency, less_is_better=True)
+
 
 def ours(directory: Path, *, durable: bool) -> Service:
     port = free_port()
@@ -93,8 +107,13 @@ def ours(directory: Path, *, durable: bool) -> Service:
 
 
 @contextmanager
-def start_servers(bench: Bench, *, durable: bool, slower_ms: int = 0) -> Iterator[Sequence[Service]]:
-    """Start fastcore, Redis and, if it is installed, Valkey, with each sync delayed by `slower_ms`."""
+def start_servers(
+    bench: Bench, *, durable: bool, syncs_each_write: bool = True, slower_ms: int = 0
+) -> Iterator[Sequence[Service]]:
+    """Start fastcore, Redis and, if it is installed, Valkey, with each sync delayed by `slower_ms`.
+
+    `durable` servers have a log. Unless `syncs_each_write` is set, they sync it once a second.
+    """
     with tempfile.TemporaryDirectory(dir=bench.directory) as name, ExitStack() as stack:
         directory = Path(name)
         services = [ours(directory, durable=durable), servers.redis(directory, synced=durable)]
@@ -104,12 +123,11 @@ def start_servers(bench: Bench, *, durable: bool, slower_ms: int = 0) -> Iterato
             services.append(replace(valkey, name="valkey", command=["valkey-server", *valkey.command[1:]]))
         else:
             loadlib.note("skipping Valkey, which is not installed")
-        if slower_ms:
-            disk = stack.enter_context(cprogram.built("load/kv/slow_disk", flags=["-shared", "-fPIC"]))
+        if not syncs_each_write:
             for service in services:
-                service.environ = {
-                    **service.environ, "LD_PRELOAD": str(disk), "FASTCORE_SYNC_MS": str(slower_ms)
-                }  # fmt: skip
+                # The last argument is the value of --write or of --appendfsync.
+                service.command[-1] = "quorum" if service.is_fastcore else "everysec"
+        stack.enter_context(slow_down_syncs(services, slower_ms))
         yield [stack.enter_context(loadlib.running(service, directory)) for service in services]
 
 
@@ -167,7 +185,7 @@ def durable(bench: Bench) -> None:
             )
         label = slowed("SET, synced, 50 clients", ms)
         bench.compare(label, "commands/s", measured, lambda run: run.rate)
-        bench.compare(label, "p99 in ms", measured, lambda run: run.p99_ms, less_is_better=True)
+        bench.compare_latency(label, measured)
 
 
 def mixed(bench: Bench) -> None:
@@ -183,7 +201,42 @@ def mixed(bench: Bench) -> None:
         with start_servers(bench, durable=True, slower_ms=ms) as services:
             measured = loadlib.interleave(services, bench.pairs, lambda s, n=bench.requests // (1 + ms): both(s, n))
         label = slowed("GET during synced SETs", ms)
-        bench.compare(label, "p99 in ms", measured, lambda run: run.p99_ms, less_is_better=True)
+        bench.compare_latency(label, measured)
+
+
+def wait_until_idle(service: Service) -> float:
+    """Wait until the server and its children have finished their background work, and return their CPU seconds."""
+    used = loadlib.cpu_seconds(service.pid)
+    while True:
+        before = used
+        time.sleep(IDLE_SECONDS)
+        used = loadlib.cpu_seconds(service.pid)
+        # A child that rewrites the log uses no CPU time while it waits for the disk.
+        has_child = not service.is_fastcore and len(loadlib.tree(service.pid)) > 1
+        if used - before < IDLE_SHARE * IDLE_SECONDS and not has_child:
+            return used
+
+
+def large(bench: Bench) -> None:
+    requests = bench.requests * 2 // 5
+
+    def set_large(service: Service) -> Run:
+        before = loadlib.cpu_seconds(service.pid)
+        report = redis_benchmark.run(service.port, requests, ["-t", "set", "-r", LARGE_KEYS, "-d", LARGE_BYTES])
+        return Run(report.rate, report.p50_ms, report.p99_ms, requests, wait_until_idle(service) - before)
+
+    modes = {
+        "synced": start_servers(bench, durable=True),
+        "synced once a second": start_servers(bench, durable=True, syncs_each_write=False),
+        "no log": start_servers(bench, durable=False),
+    }
+    for mode, started in modes.items():
+        with started as all_services:
+            services = all_services[:2]  # These runs are long, so Valkey is left out.
+            for service in services:
+                set_large(service)  # This creates most of the keys.
+            measured = loadlib.interleave(services, bench.pairs, set_large)
+        bench.compare(f"SET of 16 KB, {mode}", "commands per CPU-second", measured, lambda run: run.per_cpu_second)
 
 
 def run_transactions(service: Service, writes: int) -> Run:
@@ -221,7 +274,7 @@ def transactions(bench: Bench) -> None:
 
 
 SCENARIOS: dict[str, Callable[[Bench], None]] = {
-    scenario.__name__: scenario for scenario in (memory, durable, mixed, transactions)
+    scenario.__name__: scenario for scenario in (memory, durable, mixed, large, transactions)
 }
 
 

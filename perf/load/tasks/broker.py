@@ -6,8 +6,10 @@ fastcore always replies after fdatasync. beanstalkd syncs every write (`-f 0`), 
 (`-F`), where loading the jobs would take minutes. Both write to DIR, by default build/ because /tmp may be in memory.
 The broker runs on one core and the generator on another. Each connection has one request in flight.
 
-  one      Push jobs, then fetch and acknowledge them, on one connection.
-  many     The same on 64 connections.
+  one      The latency of pushing jobs, and then of fetching and acknowledging them, on one connection. It is repeated
+           with each sync delayed by 2 ms. fastcore syncs the lease and the acknowledgement; beanstalkd does not log a
+           reservation, and so syncs once.
+  many     The same on 64 connections, with the rate and the CPU time.
   bulk     PUSHB of 1,000 jobs, then FETCHB and REPORT of 100, on 8 connections.
            beanstalkd has no batches and uses 64 connections.
   pickup   Latency from push to an idle worker, at 50 jobs/s.
@@ -15,9 +17,9 @@ The broker runs on one core and the generator on another. Each connection has on
            delay, for 8 idle workers. beanstalkd supports only whole seconds.
   restart  Time from a restart after SIGKILL, with a million ready jobs, to the first acknowledged job.
 
-"p99 in syncs" is the p99 latency divided by the median fdatasync time, which is measured before each run. Not covered:
-real workers (see perf.load.tasks.end_to_end), real networks, and machines where the generator is the bottleneck (see
-`generator_cpu` in the raw results).
+Only runs of at least ten seconds report a p99. "p99 in syncs" is that latency divided by the median fdatasync time,
+which is measured before each run. Not covered: real workers (see perf.load.tasks.end_to_end), real networks, and
+machines where the generator is the bottleneck (see `generator_cpu` in the raw results).
 """
 
 import argparse
@@ -31,6 +33,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from perf.load.kv.slow_disk import slow_down_syncs
 from perf.load.tasks import load_client, servers
 from perf.load.tasks.load_client import Client, Run
 from perf.support import loadlib
@@ -38,6 +41,7 @@ from perf.support.loadlib import ROOT, Row, Service
 
 PROTOCOLS = {"fastcore": "faktory", "beanstalkd": "beanstalkd"}
 BULK_TIMEOUT = 300.0  # Seconds allowed for pushing or draining a million jobs.
+SLOW_SYNC_MS = 2
 HOUR_MS = 3_600_000
 OTHER_CPU_WARNING = 0.2
 Metrics = dict[str, Callable[[Run], float]]
@@ -64,6 +68,8 @@ class Bench:
         """Add a row for each metric. `runs` holds fastcore's runs and then the peer's."""
         self.raw[title] = runs
         for unit, metric in metrics.items():
+            if unit.startswith("p99") and self.seconds < loadlib.P99_SECONDS_MIN:
+                continue
             ours, peer = ([metric(run) for run in each] for each in runs)
             self.compare(title, unit, ours, peer)
         others = statistics.median(run.others for each in runs for run in each)
@@ -81,18 +87,21 @@ THROUGHPUT: Metrics = {
 
 
 @contextmanager
-def brokers(bench: Bench, *, synced: bool = True) -> Iterator[list[Service]]:
-    """Start empty fastcore and beanstalkd brokers."""
+def brokers(bench: Bench, *, synced: bool = True, slower_ms: int = 0) -> Iterator[list[Service]]:
+    """Start empty fastcore and beanstalkd brokers, with each sync delayed by `slower_ms`."""
     with tempfile.TemporaryDirectory(dir=bench.directory) as name, ExitStack() as stack:
         services = [servers.fastcore(Path(name)), servers.beanstalkd(Path(name), synced=synced)]
+        stack.enter_context(slow_down_syncs(services, slower_ms))
         yield [stack.enter_context(loadlib.running(service, Path(name))) for service in services]
 
 
 # --- Scenarios ------------------------------------------------------------------------------------------------------
 
 
-def throughput(bench: Bench, put: list[Options], take: list[Options], label: str) -> None:
-    """Measure push and fetch rates. `put` and `take` each hold the generator options for fastcore and the peer."""
+def throughput(
+    bench: Bench, put: list[Options], take: list[Options], label: str, metrics: Metrics = THROUGHPUT, slower_ms: int = 0
+) -> None:
+    """Measure pushes and fetches. `put` and `take` each hold the generator options for fastcore and the peer."""
     options = dict(zip(PROTOCOLS, zip(put, take, strict=True), strict=True))
 
     def run_once(service: Service) -> tuple[Run, Run]:
@@ -102,15 +111,18 @@ def throughput(bench: Bench, put: list[Options], take: list[Options], label: str
         bench.client.load(service, "take", s=BULK_TIMEOUT, **taking)  # Drain the queue for the next run.
         return put, took
 
-    with brokers(bench) as services:
+    with brokers(bench, slower_ms=slower_ms) as services:
         measured = loadlib.interleave(services, bench.pairs, run_once)
     for i, operation in enumerate(("put", "fetch and acknowledge")):
         runs = [[run[i] for run in measured[name]] for name in PROTOCOLS]
-        bench.compare_runs(f"{operation}, {label}", runs, THROUGHPUT)
+        bench.compare_runs(f"{operation}, {label}", runs, metrics)
 
 
 def one(bench: Bench) -> None:
-    throughput(bench, [{"c": 1}] * 2, [{"c": 1}] * 2, "1 connection")
+    """Compare only latencies: the rate follows from them, and the CPU time of a nearly idle broker does not matter."""
+    options: list[Options] = [{"c": 1}] * 2
+    throughput(bench, options, options, "1 connection", TIMES)
+    throughput(bench, options, options, f"1 connection, syncs {SLOW_SYNC_MS} ms slower", TIMES, SLOW_SYNC_MS)
 
 
 def many(bench: Bench) -> None:

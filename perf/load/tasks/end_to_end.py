@@ -9,7 +9,8 @@ one worker process: Celery prefork with one child and prefetch 64, dramatiq with
 
   enqueue  Enqueue rate of one process: sequential calls, 64 threads, and the library's bulk method.
   done     Tasks started from a full queue, per second and per CPU-second of worker and broker.
-  pickup   Latency from the enqueue call to the task's first line, with an idle worker.
+  pickup   One enqueue every 20 ms, with an idle worker: the latency of the call, and from the call to the task's first
+           line. The peer is always Celery, both on a Redis without persistence and on one that syncs every write.
   recycle  Like done, but each task gets a new child process, and the application takes a second to import.
 
 Each run uses a new broker and worker. Not covered: tasks that do work, results, multiple workers.
@@ -26,6 +27,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
+from functools import partial
 from importlib.metadata import version
 from pathlib import Path
 from typing import Any
@@ -34,7 +36,8 @@ from perf.load.tasks import servers
 from perf.support import loadlib
 from perf.support.loadlib import LOAD_CORE, ROOT, SOURCES, Row, Service
 
-PICKUPS = 50  # Latency samples per second of --seconds.
+PICKUPS_PER_SECOND = 50
+PICKUPS_MIN = 50
 RECYCLES_MAX = 500  # Upper estimate of child processes per second.
 WARMUP_SECONDS = 0.5  # Warm-up after a worker's first task.
 START_TIMEOUT = 60.0  # Seconds allowed for a worker to start its first task.
@@ -204,10 +207,17 @@ def pickup(bench: Bench) -> None:
     def measure(deployment: Deployment) -> Results:
         deployment.send("fill", 1)
         with deployment.worker():
-            durations = sorted(deployment.send("pickup", int(bench.seconds * PICKUPS)))
-        return {"p50 in ms": durations[len(durations) // 2], "p99 in ms": durations[int(len(durations) * 0.99)]}
+            latencies = deployment.send("pickup", max(PICKUPS_MIN, int(bench.seconds * PICKUPS_PER_SECOND)))
+        percentiles = (50, 99) if bench.seconds >= loadlib.P99_SECONDS_MIN else (50,)
+        found = {}
+        for name, durations in latencies.items():
+            for percentile in percentiles:
+                found[f"{name}, p{percentile} in ms"] = sorted(durations)[len(durations) * percentile // 100]
+        return found
 
-    bench.compare("idle, from enqueue to start", measure, less_is_better=True)
+    ours, celery, _ = queues(synced_peers=False)
+    synced = replace(celery, name="celery, appendfsync always", broker=partial(servers.redis, synced=True))
+    replace(bench, queues=[ours, celery, synced]).compare("an enqueue every 20 ms", measure, less_is_better=True)
 
 
 def recycle(bench: Bench) -> None:

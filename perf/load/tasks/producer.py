@@ -22,7 +22,7 @@ from perf.load.tasks.noop import progress
 
 BATCH = 1000
 THREADS = 64
-PAUSE = 0.01  # Mean seconds between jobs, enough for the broker and worker to become idle.
+PAUSE = 0.02  # Mean seconds between jobs, enough for the broker and worker to become idle.
 LOST = 30.0  # Seconds after which a job that has not started counts as lost.
 
 
@@ -43,28 +43,30 @@ def by_threads(send: Callable[[], object], seconds: float) -> tuple[int, float]:
     return sum(sent), sum(rates)
 
 
-def pickups(n: int, send: Callable[[], object]) -> list[float]:
-    """Return the milliseconds from the enqueue call to the task's first line, for each of `n` jobs."""
+def pickups(n: int, send: Callable[[], object]) -> dict[str, list[float]]:
+    """Return the milliseconds of the enqueue call, and from the call to the task's first line, for each of `n` jobs."""
     rng = random.Random(1)
-    durations = []
-    for _ in range(n):
+    calls = []
+    starts = []
+    for _ in range(n + 1):
         before = progress()[0]
         begin = time.monotonic_ns()
         send()
+        calls.append((time.monotonic_ns() - begin) / 1e6)
         while progress()[0] == before:
             if time.monotonic_ns() - begin > LOST * 1e9:
                 raise TimeoutError("timed out waiting for a job to start")
             time.sleep(0.001)
-        durations.append((progress()[1] - begin) / 1e6)
+        starts.append((progress()[1] - begin) / 1e6)
         time.sleep(2 * PAUSE * rng.random())
-    return durations
+    return {"the call": calls[1:], "until the start": starts[1:]}  # The first job includes connecting.
 
 
 def main() -> None:
     name, mode, amount = sys.argv[1:]
     module: Any = importlib.import_module(f"perf.load.tasks.noop.{name}")
     if mode == "pickup":
-        print(json.dumps(pickups(int(amount) + 1, module.enqueue)[1:]))  # The first sample includes connecting.
+        print(json.dumps(pickups(int(amount), module.enqueue)))
         return
     if mode == "fill":
         module.enqueue_many(int(amount))

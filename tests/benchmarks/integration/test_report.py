@@ -8,7 +8,7 @@ import pytest
 
 from perf import catalog, run
 from perf.load.gateway import soak
-from perf.report import headlines, page, plots, tables
+from perf.report import causes, headlines, page, plots, tables
 from perf.support import programs, results
 from perf.support.loadlib import Load
 from perf.support.results import Curve, Result, Row, row
@@ -70,13 +70,38 @@ def test_docs_option_publishes_a_whole_suite_against_the_strongest_peers(
     with pytest.raises(SystemExit, match="missing: control"):
         run.main(["--report-only", "--docs"])
     del run.SUITE["control"]
+    with pytest.raises(SystemExit, match=r"a cause for each loss.*\n  gets \(peer: strong\), ms$"):
+        run.main(["--report-only", "--docs"])
+    assert not run.CHART.exists()
+    monkeypatch.setitem(causes.CAUSES, "^gets", "a reason")
     assert run.main(["--report-only", "--docs"]) == 0
     text = run.RESULTS_PAGE.read_text()
     assert "stale" not in text and "weak" not in text and "Versions: strong 8.1.0.\n" in text
-    assert text.endswith(f"|gets (peer: strong), ms|2|4|**0.50**|-|\n\n{end}\n### Kept\n")
+    assert text.endswith(f"|gets (peer: strong), ms|2|4|**0.50**|-|a reason|\n\n{end}\n### Kept\n")
     assert run.CHART.read_text() == "KV: reads, against strong"
     assert [file.name for file in run.PUBLISHED_RESULTS.iterdir()] == ["one.json"]
     tables.replace_results((programs.ROOT / "docs/benchmarks.md").read_text(), {})
+
+
+def test_peer_that_does_equal_work_is_shown_beside_the_strongest() -> None:
+    speeds = {"nginx": 4, "caddy": 1, "system-nginx": 2}
+    rows = [row(f"handshakes (peer: {name})", "", [2], [speed]) for name, speed in speeds.items()]
+    assert tables.against_strongest_peers(rows) == [rows[0], rows[2]]
+
+
+def test_published_suite_has_a_cause_for_each_loss_and_a_row_for_each_headline() -> None:
+    published = results.load(run.PUBLISHED_RESULTS)
+    groups = catalog.group_results(published)
+    for name in catalog.SUITE:
+        assert tables.unexplained_losses(groups.get(catalog.BENCHMARKS[name], ())) == []
+    headlines.select(published)
+
+
+def test_only_runs_of_ten_seconds_report_a_p99() -> None:
+    load = Load(1, 1, 0, p50_ms=1, p99_ms=7)
+    for seconds, expected in ((9.9, ("p50 in ms", 1)), (10, ("p99 in ms", 7))):
+        unit, read = results.choose_percentile(seconds)
+        assert (unit, read(load)) == expected
 
 
 def test_published_result_keeps_only_what_the_report_shows(report: Path) -> None:
