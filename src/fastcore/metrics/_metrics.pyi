@@ -159,7 +159,12 @@ class Metrics:
         A metric's `{overflow="true"}` series, which collects label combinations beyond `series_max`, is included only
         once it has a value.
         """
-    def samples(self, name: str) -> Iterator[Sample]: ...
+    def samples(self, name: str) -> Iterator[Sample]:
+        """Yield the samples that `collect` would return for the metric `name`, or nothing if it is not defined.
+
+        Each series is read when it is reached, so the caller can pause between them. A series that is added or removed
+        in the meantime may be missing.
+        """
     def openmetrics(self) -> bytes:
         """Render all metrics as OpenMetrics 1.0 text, whose content type is OPENMETRICS."""
     def prometheus(self) -> bytes:
