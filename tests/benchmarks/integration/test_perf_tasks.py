@@ -175,8 +175,10 @@ def test_producer_measures_time_from_enqueue_to_job_start_and_times_out_if_a_job
     monkeypatch.setenv("TASKS_RAN", str(tmp_path / "ran"))
     from perf.load.tasks import noop, producer
 
-    assert all(0 <= ms < 10_000 for ms in producer.pickups(3, noop.record_start))
-    assert noop.progress()[0] == 3
+    latencies = producer.pickups(3, noop.record_start)
+    assert {name: len(each) for name, each in latencies.items()} == {"the call": 3, "until the start": 3}
+    assert all(0 <= ms < 10_000 for each in latencies.values() for ms in each)
+    assert noop.progress()[0] == 4  # The first job only connects.
     monkeypatch.setattr(producer, "LOST", 0.01)
     with pytest.raises(TimeoutError):
         producer.pickups(1, lambda: None)
