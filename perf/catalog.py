@@ -103,9 +103,14 @@ BENCHMARKS = {
         "perf.load.realtime.fanout", "Real-time server", f"{SHORT} --clients 500 --only fanout,bursts,protobuf,stalled",
         "fastcore checks permissions and keeps a history. The peers are minimal broadcast servers that do neither.",
     ),
+    "realtime-centrifugo": Benchmark(
+        "perf.load.realtime.centrifugo", "Real-time server against Centrifugo", f"{SHORT} --clients 200",
+        "Both sides verify tokens, keep a history and recover from it. On Redis, only fastcore detects that a restart "
+        "or a failover has lost publications.",
+    ),
     "realtime-personal": Benchmark(
         "perf.load.realtime.personal", "Real-time server, personal channels", "--seconds 0.1 --pairs 1 --clients 200",
-        "The baseline is one request that the gateway proxies, which is much less work than a connect.",
+        "The baseline is one request that the gateway proxies.",
     ),
     "realtime-streams": Benchmark(
         "perf.load.realtime.streams.benchmark", "Streams from jobs to browsers",
@@ -206,6 +211,7 @@ SUITE = {
     "tasks-postgres": "--seconds 1 --only sequential,done",
     "tasks-river": "--seconds 2",
     "realtime": "--seconds 1 --only fanout,bursts",
+    "realtime-centrifugo": "--seconds 1",
     "kv": "--requests 50000 --slower-ms 0,1",
     "kv-commands": "--seconds 0.2",
     "kv-jobs": "--jobs 500",

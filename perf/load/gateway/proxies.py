@@ -39,7 +39,8 @@ def _nginx(directory: Path, name: str, rest: str, log: str = "off", core: int | 
 def backend(directory: Path, *, two_segments: bool = False) -> Service:
     """Configure an nginx backend on the generator's core. It serves 99 bytes at /, 10 KB at /10k and 1 MB at /1m.
 
-    It also has a JSON document at /json, a 204 response at /empty and an introspection endpoint at /introspect.
+    It also has a JSON document at /json, a 204 response at /empty, an introspection endpoint at /introspect and a
+    connect webhook at /connect.
 
     Args:
         two_segments: Send a response's header and body in separate TCP segments, as many application servers do.
@@ -56,6 +57,7 @@ def backend(directory: Path, *, two_segments: bool = False) -> Service:
         location /json {{ default_type application/json; return 200 '{DOCUMENT}'; }}
         location /empty {{ client_max_body_size 0; return 204; }}
         location /introspect {{ default_type application/json; return 200 '{{"active":true,"sub":"$request_id"}}'; }}
+        location /connect {{ default_type application/json; return 200 '{{"result":{{"user":"$request_id"}}}}'; }}
         set $kb "{"x" * 1024}";
     }}"""
     return _nginx(directory, "backend", rest, core=LOAD_CORE)

@@ -215,7 +215,7 @@ def latency(bench: Bench) -> None:
 
 def storm(bench: Bench) -> None:
     with running(bench, _on_both_cores(ours(bench.directory, workers=2))) as [service]:
-        run = bench.load(service, "storm", c=10_000, m=50)
+        run = bench.load(service, "storm", c=10_000, m=50, s=0)
     bench.raw["storm"] = run
     bench.report("10000 clients reconnect and recover 50 messages each", "s", run.seconds)
     bench.report("recovered without a gap", "clients", run.recovered)

@@ -2,15 +2,14 @@
 
 usage: python -m perf.load.realtime.personal [--seconds S] [--pairs N] [--clients N] [--engines NAMES] [--only NAMES]
 
-  connect    Upgrade, connect with an HS256 token, and subscribe to a recoverable channel that is new to the server.
-  publish    POST /api/publish with 100 bytes, to one of 2,000 channels with one subscriber each.
   broadcast  POST /api/broadcast with 300 bytes and an idempotency key, to 10,000 channels without subscribers.
   room       Twice --clients clients on two workers, and one broadcast a second to a fifth of --clients. The run lasts
              30 times --seconds. The latency starts when the request is sent.
 
-The first three report the server's CPU time in units of one request that the gateway proxies in the same run. The
-server runs on one core; the generators, the gateway's upstream and the store share another, and their time is not
-counted. The engine `kv` is a replicated fastcore KV cluster of three nodes. Not covered: TLS and real networks.
+A broadcast's CPU time is reported in units of one request that the gateway proxies in the same run. The server runs on
+one core; the generators, the gateway's upstream and the store share another, and their time is not counted. The engine
+`kv` is a replicated fastcore KV cluster of three nodes. perf.load.realtime.centrifugo measures connects, publications
+and recoveries. Not covered: TLS and real networks.
 """
 
 import argparse
@@ -43,15 +42,27 @@ channels: {history_size: 300, history_ttl: 10m, force_recovery: true, allow_subs
 """
 API_KEY = {"X-API-Key": "bench"}
 CONNECTIONS = 64
-SUBSCRIBERS = 2_000
 ROOM = 10_000
-PUBLISH_SCRIPT = f"""
-wrk.headers["X-API-Key"] = "bench"
-function request()
-  local body = '{{"channel":"bench' .. (math.random({SUBSCRIBERS}) - 1) .. '","data":"{"x" * 98}"}}'
-  return wrk.format("POST", "/api/publish", nil, body)
-end
-"""
+
+
+def ours(directory: Path, workers: int, more_settings: str) -> Service:
+    service = fanout.ours(directory, workers, SETTINGS + more_settings)
+    service.environ = {**service.environ, "TOKEN_SECRET": SECRET}
+    return service
+
+
+def redis_server() -> Service:
+    port = loadlib.free_port()
+    return Service(f"redis-{port}", ["redis-server", "--port", str(port), "--save", ""], port, core=loadlib.LOAD_CORE)
+
+
+def users(directory: Path, count: int, first: int = 0) -> dict[str, object]:
+    """Return the generator's options for `count` users, each with its own token and channel."""
+    file = directory / f"tokens-{first}"
+    key = jwt.Key.load(SECRET, "HS256")
+    tokens = (jwt.encode({"sub": str(first + number), "exp": 1 << 32}, key) for number in range(count))
+    file.write_text("\n".join(tokens))
+    return {"c": count, "k": count, "f": first, "t": file}
 
 
 @dataclass
@@ -68,9 +79,7 @@ class Rig:
         return self.stack.enter_context(loadlib.running(service, self.directory))
 
     def server(self, workers: int = 1) -> Service:
-        service = fanout.ours(self.directory, workers, SETTINGS + self._start_store())
-        service.environ = {**service.environ, "TOKEN_SECRET": SECRET}
-        return self.start(service)
+        return self.start(ours(self.directory, workers, self._start_store()))
 
     def _start_store(self) -> str:
         if self.engine == "embedded":
@@ -81,18 +90,8 @@ class Rig:
             node = self.start(cluster.services[0])
             cluster.wait()
             return f"redis: redis://127.0.0.1:{node.port}\n"
-        port = loadlib.free_port()
-        command = ["redis-server", "--port", str(port), "--save", ""]
-        self.start(Service("redis", command, port, core=loadlib.LOAD_CORE))
-        return f"redis: redis://127.0.0.1:{port}\n"
-
-    def clients(self, count: int, first: int = 0) -> dict[str, object]:
-        """Return the generator's options for `count` users, each with its own channel."""
-        file = self.directory / f"tokens-{first}"
-        key = jwt.Key.load(SECRET, "HS256")
-        tokens = (jwt.encode({"sub": str(first + number), "exp": 1 << 32}, key) for number in range(count))
-        file.write_text("\n".join(tokens))
-        return {"c": count, "k": count, "f": first, "t": file}
+        redis = self.start(redis_server())
+        return f"redis: redis://127.0.0.1:{redis.port}\n"
 
     def in_proxied_requests(self, label: str, cpu_seconds: Callable[[], float]) -> list[Row]:
         """Alternate `cpu_seconds`, which measures one operation, with runs of the gateway."""
@@ -103,30 +102,11 @@ class Rig:
         proxy = partial(loadlib.wrk, gateway.url, CONNECTIONS, self.options.seconds)
         cpu_seconds()
         pairs = [(1 / loadlib.cost(gateway, proxy).per_cpu_second, cpu_seconds()) for _ in range(self.options.pairs)]
-        unit, ours = ([1e6 * seconds for seconds in side] for side in zip(*pairs, strict=True))
+        unit, measured = ([1e6 * seconds for seconds in side] for side in zip(*pairs, strict=True))
         title = f"{label}, {self.engine} (baseline: a proxied request)"
-        compared = loadlib.row(title, "CPU microseconds", ours, unit, less_is_better=True, kind="baseline")
-        costs = [spent / proxied for spent, proxied in zip(ours, unit, strict=True)]
+        compared = loadlib.row(title, "CPU microseconds", measured, unit, less_is_better=True, kind="baseline")
+        costs = [spent / proxied for spent, proxied in zip(measured, unit, strict=True)]
         return [compared, Row(f"{label}, {self.engine}", "proxied requests", statistics.median(costs))]
-
-
-def connect(rig: Rig) -> list[Row]:
-    server = rig.server()
-    count = rig.options.clients
-    firsts = itertools.count(0, count)
-    return rig.in_proxied_requests(
-        "connect and subscribe",
-        lambda: rig.load(server, "idle", **rig.clients(count, next(firsts)), s=0).connect_cpu / count,
-    )
-
-
-def publish(rig: Rig) -> list[Row]:
-    server = rig.server()
-    script = rig.directory / "publish.lua"
-    script.write_text(PUBLISH_SCRIPT)
-    rig.stack.enter_context(rig.load.listening(server, rig.clients(SUBSCRIBERS)))
-    post = partial(loadlib.wrk, server.url, CONNECTIONS, rig.options.seconds, script=script)
-    return rig.in_proxied_requests("publish", lambda: 1 / loadlib.cost(server, post).per_cpu_second)
 
 
 def broadcast(rig: Rig) -> list[Row]:
@@ -151,10 +131,12 @@ def room(rig: Rig) -> list[Row]:
     server = rig.server(workers=2)
     count = rig.options.clients
     seconds = 30 * rig.options.seconds
-    rig.stack.enter_context(rig.load.listening(server, rig.clients(count, count)))
+    rig.stack.enter_context(rig.load.listening(server, users(rig.directory, count, count)))
     memory = []
     with ThreadPoolExecutor(1) as pool:
-        running = pool.submit(rig.load, server, "room", **rig.clients(count), b=count // 5, r=1, s=seconds + 0.5)
+        running = pool.submit(
+            rig.load, server, "room", **users(rig.directory, count), b=count // 5, r=1, s=seconds + 0.5
+        )
         while wait([running], seconds / 10).not_done:
             memory.append(loadlib.memory_bytes(server.pid) / 2**20)
     run = running.result()
@@ -169,14 +151,14 @@ def room(rig: Rig) -> list[Row]:
     return [Row(label, unit, value) for unit, value in results.items()]
 
 
-SCENARIOS = {scenario.__name__: scenario for scenario in (connect, publish, broadcast, room)}
+SCENARIOS = {scenario.__name__: scenario for scenario in (broadcast, room)}
 
 
 def main(argv: list[str] | None = None) -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--seconds", type=float, default=2, help="length of one run (2)")
     parser.add_argument("--pairs", type=int, default=loadlib.PAIRS, help="interleaved runs of each contender (11)")
-    parser.add_argument("--clients", type=int, default=10_000, help="clients for connect and room (10000)")
+    parser.add_argument("--clients", type=int, default=10_000, help="clients for room (10000)")
     parser.add_argument("--engines", default="embedded,redis", metavar="NAMES", help="any of embedded,redis,kv")
     loadlib.add_only_option(parser, SCENARIOS)
     options = parser.parse_args(argv)

@@ -12,6 +12,7 @@ from perf.support import cprogram, loadlib
 from perf.support.loadlib import Service
 
 OURS = "fastcore"
+CENTRIFUGO = "Centrifugo"
 
 
 @dataclass
@@ -37,6 +38,9 @@ class Run:
     """Server memory in bytes once all clients are connected."""
     memory_growth: int
     """Additional server memory in bytes at the end of the run."""
+    store_cpu: float
+    """The same as `cpu`, for the store that was passed to `Clients.together`."""
+    store_connect_cpu: float
 
     @property
     def per_cpu_second(self) -> float:
@@ -53,12 +57,20 @@ class Clients:
         """
         return self.together(service, workload, [options])[0]
 
-    def together(self, service: Service, workload: str, generators: Sequence[Mapping[str, object]]) -> list[Run]:
+    def together(
+        self, service: Service, workload: str, generators: Sequence[Mapping[str, object]], store: Service | None = None
+    ) -> list[Run]:
         """Run one generator for each set of options. The workload starts when all of them have connected.
 
-        Each result holds the CPU time and the memory of the whole server.
+        Each result holds the CPU time and the memory of the whole server, and the CPU time of its `store`.
         """
-        command = [str(self.program), str(service.port), OURS if service.name == OURS else "plain", workload]
+
+        def store_cpu_seconds() -> float:
+            return loadlib.cpu_seconds(store.pid) if store else 0.0
+
+        protocol = "centrifugo" if service.name in (OURS, CENTRIFUGO) else "plain"
+        command = [str(self.program), str(service.port), protocol, workload]
+        store_at_start = store_cpu_seconds()
         idle_cpu = loadlib.cpu_seconds(service.pid)
         with ExitStack() as stack:
             processes = [stack.enter_context(self._start(command, options)) for options in generators]
@@ -66,9 +78,11 @@ class Clients:
             memory = loadlib.memory_bytes(service.pid)
             cpu = loadlib.cpu_seconds(service.pid)
             connect_cpu = cpu - idle_cpu
+            store_when_connected = store_cpu_seconds()
             self._resume(processes)
             results = [self._line(process) for process in processes]
             cpu = loadlib.cpu_seconds(service.pid) - cpu
+            store_at_end = store_cpu_seconds()
             memory_growth = loadlib.memory_bytes(service.pid) - memory
             self._resume(processes)
         return [
@@ -88,6 +102,8 @@ class Clients:
                 found["generator_cpu"],
                 memory,
                 memory_growth,
+                store_at_end - store_when_connected,
+                store_when_connected - store_at_start,
             )
             for connection, found in zip(connected, results, strict=True)
         ]
@@ -95,7 +111,7 @@ class Clients:
     @contextmanager
     def listening(self, service: Service, options: Mapping[str, object]) -> Iterator[None]:
         """Keep clients connected, which read and discard what another program publishes."""
-        with self._start([str(self.program), str(service.port), OURS, "idle"], options) as process:
+        with self._start([str(self.program), str(service.port), "centrifugo", "idle"], options) as process:
             try:
                 self._line(process)
                 yield

@@ -1,6 +1,6 @@
 /* WebSocket load generator with many subscribers and one publisher. It prints JSON for realtime_client.py.
  *
- * usage: realtime_load PORT fastcore|plain fanout|paced|room|idle|storm [-c CLIENTS] [-k CHANNELS] [-b BURST]
+ * usage: realtime_load PORT centrifugo|plain fanout|paced|room|idle|storm [-c CLIENTS] [-k CHANNELS] [-b BURST]
  *                      [-r MESSAGES_PER_SECOND] [-s SECONDS] [-m MISSED] [-x STALLED] [-f FIRST_CHANNEL] [-p 1]
  *                      [-t TOKEN_FILE]
  *
@@ -8,12 +8,12 @@
  *   paced   Publish -r messages per second, round-robin over the channels, for -s seconds.
  *   room    Broadcast -r messages per second, each to the next -b channels, for -s seconds.
  *   idle    Only reply to pings.
- *   storm   Disconnect all clients, publish -m messages per channel, and reconnect all clients at once.
+ *   storm   Reconnect all clients at once. Before the run, they leave for at least -s seconds, and miss -m messages.
  *
  * Client i subscribes to channel FIRST_CHANNEL + i % CHANNELS. Generators that share a server need separate channels.
  * With -t, client i connects with the token in line i of the file, and then subscribes in a second message.
  * With -p 1, the clients use Protobuf instead of JSON. The last -x clients never read. A `plain` server broadcasts
- * messages from /publish to all clients at /. `fastcore` uses the Centrifugo protocol, and the HTTP API for publishing.
+ * messages from /publish to all clients at /. A `centrifugo` server has its client protocol and HTTP API.
  * Each message is 128 bytes of JSON with a sequence number and a timestamp, which reveal losses, duplicates and
  * latency. */
 #include <arpa/inet.h>
@@ -35,8 +35,8 @@
 #include "fc/base/hist.h"
 
 #define CHANNELS_MAX 10000
-#define CONNECTING_MAX 512       /* Concurrent handshakes, except in a storm. */
-#define CLIENTS_PER_ADDRESS 5000 /* One address may use only a share of the connections of a worker. */
+#define CONNECTING_MAX 512      /* Concurrent handshakes, except in a storm. */
+#define CLIENTS_PER_ADDRESS 500 /* One address may use only a share of the connections and handshakes of a worker. */
 #define IN_BYTES (1 << 20)
 #define MESSAGE_BYTES 128
 #define API_KEY "bench"
@@ -73,6 +73,7 @@ static struct {
     channel channel[CHANNELS_MAX];
     unsigned connecting, live, next_client;
     uint64_t published, received, lost, duplicated, refused, disconnects, recovered, bytes;
+    uint64_t requests, responses; /* Of the HTTP API. */
     uint64_t *latency;
     char *in, **tokens;
 } l;
@@ -141,6 +142,7 @@ static void post(const char *method, const char *body, size_t n)
                        method, n);
     send_all(l.publisher.fd, head, (size_t)len);
     send_all(l.publisher.fd, body, n);
+    l.requests++;
 }
 
 static void write_message(char message[MESSAGE_BYTES + 1], uint32_t number)
@@ -296,7 +298,7 @@ static void on_subscribed(client *c, const char *p, size_t n)
         offset = after(p, n, "\"offset\":");
         c->offset = offset ? strtoull(offset, NULL, 10) : 0;
         if (epoch)
-            snprintf(ch->epoch, sizeof ch->epoch, "%.8s", epoch);
+            snprintf(ch->epoch, sizeof ch->epoch, "%.*s", (int)strcspn(epoch, "\""), epoch);
     } else if (after(p, n, "\"recovered\":true")) {
         l.recovered++;
     }
@@ -330,6 +332,8 @@ static void on_message(client *c, const char *p, size_t n, uint64_t now)
         l.received++;
         fc_hist_record(LATENCY, l.latency, now - sent);
     }
+    if (is_subscribe_reply && after(p, n, "\"error\":"))
+        l.refused++;
     if (is_subscribe_reply)
         on_subscribed(c, p, n);
 }
@@ -366,11 +370,22 @@ static size_t on_frames(client *c, const char *p, size_t n, uint64_t now)
     return used;
 }
 
+static void count_responses(client *c)
+{
+    ssize_t got = recv(c->fd, l.in, IN_BYTES, 0);
+    if (got == 0) /* The server closes a connection that has sent no request. */
+        epoll_ctl(l.epoll, EPOLL_CTL_DEL, c->fd, NULL);
+    if (got <= 0)
+        return;
+    const char *at = l.in;
+    while ((at = after(at, (size_t)(l.in + got - at), "HTTP/1.1 200")))
+        l.responses++;
+}
+
 static void on_readable(client *c, uint64_t now)
 {
-    if (c == &l.publisher && c->state == LIVE) { /* Discard API responses. */
-        if (recv(c->fd, l.in, IN_BYTES, 0) == 0) /* The server closes a connection that has sent no request. */
-            epoll_ctl(l.epoll, EPOLL_CTL_DEL, c->fd, NULL);
+    if (c == &l.publisher && c->state == LIVE) {
+        count_responses(c);
         return;
     }
     memcpy(l.in, c->partial, c->partial_len);
@@ -510,14 +525,30 @@ static void paced(uint64_t until)
     await_deliveries(wanted);
 }
 
-static void storm(void)
+/* Disconnects all clients, and publishes the messages that they will have to recover. */
+static void miss_messages(void)
 {
+    uint64_t until = now_us() + (uint64_t)(l.seconds * 1e6);
     for (unsigned i = 0; i < l.clients; i++) {
         end(&l.all[i]);
         l.all[i].retry_us = 0;
     }
-    for (unsigned at = 0; at < l.channels; at++)
+    for (unsigned at = 0; at < l.channels; at++) {
+        uint64_t deadline = now_us() + TIMEOUT_US;
         publish(at, l.missed);
+        while (l.responses < l.requests) {
+            poll_events(100);
+            errno = 0;
+            if (now_us() > deadline)
+                die("timed out waiting for the HTTP API");
+        }
+    }
+    while (now_us() < until)
+        poll_events(10);
+}
+
+static void storm(void)
+{
     l.recovers = true;
     connect_all(UINT32_MAX);
     await_deliveries((uint64_t)l.clients * l.missed);
@@ -609,6 +640,8 @@ int main(int argc, char **argv)
     uint64_t start = now_us();
     connect_all(CONNECTING_MAX);
     double connecting = (double)(now_us() - start) / 1e6;
+    if (l.workload == STORM)
+        miss_messages();
     /* The parent samples the server's counters now, and then writes a line to stdin. */
     printf("{\"connect_seconds\":%.3f}\n", connecting);
     fflush(stdout);
@@ -616,7 +649,8 @@ int main(int argc, char **argv)
         die("stdin was closed before the run started");
     if (!l.plain) { /* The server may have closed the publisher's unused HTTP connection in the meantime. */
         end(&l.publisher);
-        connect_all(CONNECTING_MAX);
+        if (l.workload != STORM)
+            connect_all(CONNECTING_MAX);
     }
     double cpu = cpu_seconds();
     start = now_us();
