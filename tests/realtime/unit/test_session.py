@@ -18,6 +18,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from fastcore._internal import fanout
+from fastcore_services.common.runtime.time_slice import SLICE_SECONDS
 from fastcore_services.realtime.api import requests
 from fastcore_services.realtime.config.settings import load_settings
 from fastcore_services.realtime.core import codes, event_shares
@@ -302,6 +303,38 @@ def test_client_is_disconnected_when_too_many_commands_are_queued_for_its_sessio
     harness.settle()
     harness.check()
     harness.node.stop()
+
+
+@pytest.fixture
+def slow_engine(monkeypatch: pytest.MonkeyPatch) -> Iterator[Harness]:
+    """A session with a new time slice, which each call of the engine uses up by waiting."""
+    harness = Harness(may_block=True)
+    harness.settle()
+    harness.node.time_slice_of(harness.session.id).restart()
+    monkeypatch.setattr(harness.engine, "_yield_or_fail", lambda may_fail=True: gevent.sleep(2 * SLICE_SECONDS))
+    yield harness
+    harness.node.stop()
+
+
+def test_command_is_not_postponed_because_the_previous_one_has_waited(
+    slow_engine: Harness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    postpone = MagicMock(wraps=slow_engine.session._continue_later)
+    monkeypatch.setattr(Session, "_continue_later", postpone)
+    slow_engine.subscribe("a")
+    slow_engine.subscribe("b")
+    slow_engine.settle()
+    assert slow_engine.channels() == {"a", "b"}
+    assert not postpone.called
+
+
+def test_commands_that_wait_do_not_hold_up_an_operation_of_the_server(slow_engine: Harness) -> None:
+    seen = []
+    slow_engine.subscribe("a")
+    slow_engine.subscribe("b")
+    slow_engine.session.submit(lambda: seen.extend(each.channel for each in slow_engine.session.subscriptions))
+    slow_engine.settle()
+    assert seen == ["a"]
 
 
 def execute(harness: Harness, kind: str, request: requests.ClientSelector) -> None:

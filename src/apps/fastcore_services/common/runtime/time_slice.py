@@ -46,6 +46,10 @@ class TimeSlice:
         """
         self._used += time.monotonic() - began
 
+    def restart(self) -> None:
+        """Start a new slice, because the handler has let the event loop run by waiting for something else."""
+        self._used = 0.0
+
     def yield_if_used_up(self) -> None:
         """If the time slice is used up, yield to the event loop and start a new slice. Call this from a greenlet."""
         if self.is_used_up:

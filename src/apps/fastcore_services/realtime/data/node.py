@@ -70,6 +70,7 @@ class Node:
         self.fanout = fanout
         self.engine = engine
         self.metrics = metrics
+        self.loop = gevent.get_hub().loop
         self.id = secrets.token_hex(8)
         self.name = f"{socket.gethostname()}-{os.getpid()}"
         self.rules = Rules(settings)

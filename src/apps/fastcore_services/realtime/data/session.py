@@ -253,6 +253,7 @@ class Session:
         reply_bytes = 0
         command_started_at = time.monotonic()
         time_slice = self.node.time_slice_of(self.id)
+        loop = self.node.loop
         try:
             while True:
                 ready_pending = self.pending.find_ready() if self.pending else None
@@ -261,6 +262,7 @@ class Session:
                 if time_slice.is_used_up or self.client.unread > UNREAD_BYTES:
                     break
                 command = ready_pending.command if ready_pending else self._pop_command(commands)
+                iteration = loop.iteration
                 encoded_reply = self._handle_command(command, ready_pending)
                 if encoded_reply:
                     replies.append(self.wire.write(encoded_reply))
@@ -270,6 +272,12 @@ class Session:
                     self._flush_replies(replies)
                     reply_bytes = 0
                 time_slice.charge(command_started_at)
+                # If the command has waited, other clients have had their turn. Only this session's replies and queued
+                # operations are still held up.
+                if loop.iteration != iteration and time_slice.is_used_up and not self._work:
+                    self._flush_replies(replies)
+                    reply_bytes = 0
+                    time_slice.restart()
                 command_started_at = time.monotonic()
             self._flush_replies(replies)
         except DisconnectError as error:
@@ -432,7 +440,8 @@ class Session:
         if replies:
             self.client.send(self.wire.separator.join(replies), binary=self.wire.is_binary)
             replies.clear()
-        self.start_delivery()
+        if self._pending_deliveries:
+            self.start_delivery()
 
     def start_delivery(self) -> None:
         """Start sending messages on the client's new subscriptions, including any published since it subscribed."""
