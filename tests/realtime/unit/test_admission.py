@@ -92,3 +92,12 @@ def test_calls_that_time_out_lower_the_limit_and_it_recovers(monkeypatch: pytest
 def test_no_call_starts_that_would_end_after_its_client_has_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
     application = Application(monkeypatch, 2, lambda: 0.1)
     assert 3 < application.serve([Admission("it", LIMIT_MAX, 4)], 500, REPLY_SECONDS) < REPLY_SECONDS
+
+
+def test_dependency_that_takes_bursts_gets_them_at_once_even_after_single_calls(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    application = Application(monkeypatch, 1000, lambda: 0.01)
+    admission = Admission("it", LIMIT_MAX, 4, burst=LIMIT_MAX)
+    for calls in (LIMIT_MAX, 1, LIMIT_MAX):
+        assert application.serve([admission], calls) == pytest.approx(0.01)

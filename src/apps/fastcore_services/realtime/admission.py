@@ -46,13 +46,15 @@ class Admission:
 
     Args:
         timeout: The time limit of a call in seconds. If it is given, the limit follows the latency, up to `limit_max`.
+        burst: The concurrent calls that the dependency is presumed to take, until its latency shows otherwise.
     """
 
-    def __init__(self, dependency: str, limit_max: int, timeout: float | None = None):
+    def __init__(self, dependency: str, limit_max: int, timeout: float | None = None, burst: int = LIMIT_INITIAL):
         self._refusal = f"too many earlier calls to {dependency} have not finished"
         self._limit_max = limit_max
         self._timeout = timeout
-        self._limit: float = limit_max if timeout is None else min(LIMIT_INITIAL, limit_max)
+        self._burst = burst
+        self._limit: float = limit_max if timeout is None else min(burst, limit_max)
         self._permits = Permits(int(self._limit), WAITING_MAX)
         self._latency = 0.0
         self._base_latency = 0.0
@@ -130,7 +132,7 @@ class Admission:
         change = min(1, tolerated / latency - 1 + QUEUED_CALLS / self._limit)
         running = self._permits.running
         # A limit far above the current use has not been shown to be safe, and would let a burst flood the dependency.
-        proven_limit = max(LIMIT_INITIAL, 2 * running.used)
+        proven_limit = max(self._burst, 2 * running.used)
         wanted = max(LIMIT_MIN, self._limit + change)
         self._limit = min(wanted, self._limit_max, proven_limit)
         running.total = int(self._limit)

@@ -88,7 +88,8 @@ class Node:
         self.refresher = Refresher("refresh", settings.webhooks) if settings.webhooks.refresh else None
         self.sub_refresher = Refresher("sub_refresh", settings.webhooks)
         redis = settings.redis
-        self.admission = Admission("Redis", SUBSCRIBING_MAX, redis.timeout / 1000) if redis else None
+        # The commands are pipelined on one connection, so a burst of them is cheaper than the same number in turns.
+        self.admission = Admission("Redis", SUBSCRIBING_MAX, redis.timeout / 1000, SUBSCRIBING_MAX) if redis else None
         """Limits the subscriptions that are being created in Redis."""
         self.backend_calls = gevent.pool.Group()
         """The greenlets of the commands that wait for a webhook. They outlive their clients."""
