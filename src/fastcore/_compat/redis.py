@@ -52,15 +52,25 @@ class Parser(_HiredisParser):
 def read_frames(connection: Any) -> Iterator[Any]:
     """Yield the replies and pushes of a connection that uses Parser, at a fraction of the cost of `read_response`.
 
-    An error reply is yielded as an exception. Raises OSError or redis.RedisError when the connection fails.
+    An error reply is yielded as an exception. Raises OSError or redis.RedisError when the connection fails. The caller
+    must limit the time with `gevent.Timeout`. The socket has none from now on, which saves a timer for each read.
     """
     reader = connection._parser._reader
     sock = connection._sock
+    sock.settimeout(None)
     while True:
         yield from iter(reader.gets, NOT_ENOUGH_DATA)
         if not (data := sock.recv(65536)):
             raise redis.ConnectionError("the server has closed the connection")
         reader.feed(data)
+
+
+def write_frames(connection: Any, data: bytes) -> None:
+    """Send encoded commands, at a fraction of the cost of `send_packed_command`. Raises OSError."""
+    sock = connection._sock
+    sent = sock.send(data)
+    if sent < len(data):  # gevent's sendall makes another system call.
+        sock.sendall(data[sent:])
 
 
 class Pipelines:
@@ -94,9 +104,7 @@ class Pipelines:
                 if pool not in connections:
                     connections[pool] = pool.get_connection()
                     connections[pool]._sock.settimeout(None)
-                sock = connections[pool]._sock
-                if (sent := sock.send(data)) < len(data):  # gevent's sendall makes another system call.
-                    sock.sendall(data[sent:])
+                write_frames(connections[pool], data)
             for pool, (_, count) in pipelines.items():
                 received: list[Any] = []
                 while len(received) < count:

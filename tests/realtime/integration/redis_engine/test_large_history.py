@@ -1,6 +1,7 @@
 """Large histories do not overflow Redis's output buffer for the connection that all of a worker's clients share."""
 
 import contextlib
+import itertools
 import json
 from collections.abc import Iterator
 from typing import Any
@@ -47,6 +48,38 @@ def test_history_spanning_several_redis_pages_is_returned_completely(
 ) -> None:
     publications = server.api("history", channel="large", **query)["publications"]
     assert [publication["offset"] for publication in publications] == list(range(1, COUNT + 1))[expected]
+
+
+def test_ten_publications_are_recovered_with_one_script_and_two_range_commands(
+    server: RealtimeProcess, redis: RedisServer
+) -> None:
+    with server.connect() as subscriber, server.connect() as client:
+        epoch = subscriber.subscribe("ten", recoverable=True)["epoch"]
+        for number in range(10):
+            server.api("publish", channel="ten", data=number)
+        with redis.client().monitor() as monitor:
+            result = client.subscribe("ten", recoverable=True, recover=True, offset=0, epoch=epoch)
+            redis.client().echo("end")
+            commands = itertools.takewhile("ECHO end".__ne__, (entry["command"] for entry in monitor.listen()))
+            names = [command.split()[0] for command in commands if "{:ten}:history" in command]
+    assert len(result["publications"]) == 10
+    assert names == ["EVALSHA", "XRANGE", "XRANGE"]
+
+
+@pytest.mark.parametrize("reverse", [False, True])
+def test_history_omits_expired_publications_that_redis_still_has(
+    server: RealtimeProcess, redis: RedisServer, reverse: bool
+) -> None:
+    channel = f"expired-{reverse}"
+    server.api("publish", channel=channel, data=0)
+    store = redis.client()
+    key = f"fastcore{{:{channel}}}:history"
+    store.delete(key)
+    for offset in range(1, 21):
+        published_ms = 1 if offset <= 10 else store.time()[0] * 1000
+        store.xadd(key, {"p": json.dumps({"data": 0, "offset": offset})}, f"{offset}-{published_ms}")
+    publications = server.api("history", channel=channel, limit=-1, reverse=reverse)["publications"]
+    assert [publication["offset"] for publication in publications] == sorted(range(11, 21), reverse=reverse)
 
 
 def test_many_clients_can_recover_missed_publications_at_the_same_time(server: RealtimeProcess) -> None:

@@ -4,10 +4,13 @@ from types import SimpleNamespace
 from typing import Any
 from unittest.mock import MagicMock
 
+import gevent
 import pytest
 import redis
 
+from fastcore_services.realtime.engine.base import EngineError
 from fastcore_services.realtime.engine.redis.link import Link
+from tests.support.waiting import SECONDS
 
 
 @pytest.mark.parametrize("is_redirected", [True, False])
@@ -47,3 +50,19 @@ def test_command_times_out_only_once_redis_is_silent(monkeypatch: pytest.MonkeyP
 
     assert not link.wait(wait_for_last_reply)
     assert not replies and now[0] == pytest.approx(9 * 4, abs=1)
+
+
+def test_only_an_answered_probe_postpones_the_end_of_a_silent_connection(monkeypatch: pytest.MonkeyPatch) -> None:
+    link = Link("here", dict, 1, 10, MagicMock(), needs_primary=False)
+    link.close()
+    monkeypatch.setattr(f"{Link.__module__}.SILENCE_SECONDS", 0)
+    link._on_probed(0, {})
+    monkeypatch.setattr(f"{Link.__module__}.SILENCE_SECONDS", 3600)
+    link._on_probed(0, {})
+    gevent.idle()  # The first deadline would interrupt this.
+    monkeypatch.setattr(f"{Link.__module__}.SILENCE_SECONDS", 0)
+    link._on_probed(0, EngineError("the connection was lost"))
+    gevent.idle()
+    link._on_probed(0, {})
+    with pytest.raises(TimeoutError):
+        gevent.sleep(SECONDS)

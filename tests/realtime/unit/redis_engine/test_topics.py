@@ -122,7 +122,7 @@ def reconnect(topics: Topics, link: Link) -> Callable[[Any], object]:
     topics.on_connect(link)  # type: ignore[arg-type]
     link.confirm()
     on_reply, command = link.next()
-    assert command[-5:-1] == (6, "+", REPLAY_MAX, REPLAY_BYTES_MAX)
+    assert command[-6:-2] == (6, "+", REPLAY_MAX, REPLAY_BYTES_MAX)
     return on_reply
 
 
@@ -274,6 +274,6 @@ def test_late_confirmation_from_a_former_primary_does_not_open_the_topic(topics:
     topics.servers.link_for = lambda key: successor  # type: ignore[method-assign]
     topics.on_topology_change()
     link.confirm()
-    assert not topic.is_open.is_set()
+    assert not topic.is_open.is_set
     successor.confirm()
-    assert topic.is_open.is_set()
+    assert topic.is_open.is_set

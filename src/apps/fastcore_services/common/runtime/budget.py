@@ -5,10 +5,10 @@ A client may hold three quarters of what the other clients leave, as in cext/inc
 
 import socket
 import sys
-from collections import Counter, OrderedDict, deque
+from collections import OrderedDict, deque
 from collections.abc import Hashable
 
-import gevent.event
+from fastcore_services.common.runtime.latch import Latch
 
 
 def account_of(address: str) -> str:
@@ -20,7 +20,7 @@ def account_of(address: str) -> str:
 
 URGENT_TURNS = 16  # Urgent calls go first in all but one of this many turns, so that they cannot starve the others.
 
-_Waiters = OrderedDict[Hashable, deque[gevent.event.Event]]
+_Waiters = OrderedDict[Hashable, deque[Latch]]
 
 
 class Budget:
@@ -30,11 +30,11 @@ class Budget:
         self.total = total
         self.used = 0
         self._share_max = share_max
-        self._held: Counter[Hashable] = Counter()
+        self._held: dict[Hashable, int] = {}
 
     def available(self, client: Hashable) -> int:
         """Return how much the client may add to what it holds."""
-        held = self._held[client]
+        held = self._held.get(client, 0)
         unused_by_others = self.total - self.used + held
         # A quarter of that stays free for further clients.
         share = min(unused_by_others - unused_by_others // 4, self._share_max)
@@ -45,14 +45,14 @@ class Budget:
         if amount > self.available(client):
             return False
         self.used += amount
-        self._held[client] += amount
+        self._held[client] = self._held.get(client, 0) + amount
         return True
 
     def release(self, client: Hashable, amount: int = 1) -> None:
         self.used -= amount
-        self._held[client] -= amount
-        if not self._held[client]:
-            del self._held[client]
+        held = self._held.pop(client, 0) - amount
+        if held:
+            self._held[client] = held
 
 
 class Permits:
@@ -75,13 +75,13 @@ class Permits:
             return True
         if not self.waiting.acquire(client):
             return False
-        granted = gevent.event.Event()
+        granted = Latch()
         waiters = self._urgent if is_urgent else self._ordinary
         waiters.setdefault(client, deque()).append(granted)
         granted.wait(timeout)
-        if not granted.is_set():
+        if not granted.is_set:
             self._remove_waiter(waiters, client, granted)
-        return granted.is_set()
+        return granted.is_set
 
     def release(self, client: Hashable) -> None:
         """Return a permit, and pass free permits to the next waiting clients that may have one."""
@@ -111,7 +111,7 @@ class Permits:
         granted.set()
         return True
 
-    def _remove_waiter(self, waiters: _Waiters, client: Hashable, granted: gevent.event.Event) -> None:
+    def _remove_waiter(self, waiters: _Waiters, client: Hashable, granted: Latch) -> None:
         self.waiting.release(client)
         waiters[client].remove(granted)
         if not waiters[client]:

@@ -1,6 +1,7 @@
 """Publications and history in Redis."""
 
 from collections.abc import Callable
+from typing import Any
 
 import msgspec
 import redis
@@ -18,7 +19,7 @@ from fastcore_services.realtime.engine.base import (
     Publication,
 )
 from fastcore_services.realtime.engine.redis import scripts
-from fastcore_services.realtime.engine.redis.link import Link
+from fastcore_services.realtime.engine.redis.link import SMALL_READ_BYTES, Link
 from fastcore_services.realtime.engine.redis.lost_writes import LostWriteDetector
 from fastcore_services.realtime.engine.redis.topics import Topics, new_epoch
 
@@ -231,20 +232,23 @@ class RedisBroker:
         `budget` is used up.
         """
 
-        def read_page(first: int | str, last: int | str, limit: int) -> tuple[list[bytes], Position, int]:
-            # The result is the page, the channel's position, and the offset at which the page ends.
+        def fetch(first: int | str, last: int | str, limit: int, *, is_small: bool = False) -> Any:
             count = min(limit, PAGE_COUNT)
-            script = self._topics.read(channel, options.history_ttl, command, first, last, count, max_bytes=PAGE_BYTES)
-            offset, epoch, page, reached = self._topics.execute(channel, *script)
-            if budget is not None:
-                budget.charge(page)
-            return page, Position(int(offset), epoch.decode()), int(reached)
+            max_bytes = SMALL_READ_BYTES if is_small else PAGE_BYTES
+            script = self._topics.read(
+                channel, options.history_ttl, command, first, last, count, max_bytes=max_bytes, is_bounded=is_small
+            )
+            return self._topics.execute(channel, *script)
 
         if budget is not None:
             limit = min(limit, budget.max_count)
         link = self._topics.link(channel)
-        with link.read_permit():
-            found, position, reached = read_page(first, last, limit)
+        # Most reads are small. When many clients reconnect, theirs share a round trip instead of queueing for permits.
+        reply = fetch(first, last, limit, is_small=True) if link.allows_small_read else None
+        if reply is None:
+            with link.read_permit():
+                reply = fetch(first, last, limit)
+        found, position, reached = _accept_page(reply, budget)
         is_full_page = len(found) == PAGE_COUNT or sum(map(len, found)) >= PAGE_BYTES
         if len(found) == limit or not is_full_page:
             return found, position
@@ -256,9 +260,9 @@ class RedisBroker:
         with link.read_permit(is_long=True):
             while len(found) < limit and reached != last and not (budget and budget.is_used_up):
                 previous = reached
-                page, current, reached = read_page(previous + step, last, limit - len(found))
+                page, current, reached = _accept_page(fetch(previous + step, last, limit - len(found)), budget)
                 if not page and step < 0 and current.epoch == position.epoch:
-                    newest, _, _ = read_page(position.offset, position.offset, 1)
+                    newest, _, _ = _accept_page(fetch(position.offset, position.offset, 1), budget)
                     if newest:  # The history still exists, so its oldest publication has been read.
                         break
                 # Offsets are consecutive, so a page without a gap ends `len(page)` steps after the previous one.
@@ -269,3 +273,11 @@ class RedisBroker:
 
     def remove_history(self, channel: str) -> None:
         self._topics.execute(channel, "DEL", self._topics.key(channel, ":history"))
+
+
+def _accept_page(reply: list[Any], budget: ReadBudget | None) -> tuple[list[bytes], Position, int]:
+    """Charge a reply of `scripts.READ` to `budget`. Return its page, the channel's position, and the last offset."""
+    offset, epoch, page, reached = reply
+    if budget is not None:
+        budget.charge(page)
+    return page, Position(int(offset), epoch.decode()), int(reached)

@@ -20,11 +20,12 @@ import gevent.event
 import gevent.lock
 import redis
 
-from fastcore._compat.redis import read_frames
+from fastcore._compat.redis import read_frames, write_frames
 from fastcore.resp import PushNotification, pack_command
 from fastcore.resp.redis import Packer, Parser
 from fastcore_services.common.clients.redis import Options, address
 from fastcore_services.common.runtime import background
+from fastcore_services.common.runtime.latch import Latch
 from fastcore_services.realtime.engine.base import LEASE_SECONDS, EngineBusyError, EngineError, EngineUnavailableError
 from fastcore_services.realtime.engine.redis.diagnosis import explain
 from fastcore_services.realtime.engine.redis.scripts import SCRIPTS
@@ -41,6 +42,9 @@ STALL_SECONDS = 0.005  # Time to read the replies that have arrived while the wo
 FRAMES_PER_YIELD = 128  # Number of frames to read before yielding to other greenlets.
 COMMANDS_PER_WRITE = 512  # Maximum number of commands per write.
 READS_MAX = 8  # Maximum concurrent reads of history or presence per connection.
+# A read whose reply has at most SMALL_READ_BYTES needs no permit while fewer commands than this await their replies.
+SMALL_READS_MAX = 256
+SMALL_READ_BYTES = 16 << 10
 LONG_READS_MAX = 2  # Maximum concurrent history reads that span several pages.
 # How long a multi-page history read may wait to start while LONG_READS_MAX others are running. It is shorter than the
 # clients' request timeout of 5 s.
@@ -108,6 +112,8 @@ class Link:
         self.last_reply_time = 0.0
         self._probed_at = 0.0
         """The monotonic time at which the latest answered probe was sent, or the connection was established."""
+        self._silence = gevent.Timeout()
+        """Interrupts `_read` if no probe is answered for SILENCE_SECONDS."""
         self._loading = 0  # The number of SCRIPT LOAD commands that await their replies.
         self._unsent: deque[tuple[Any, ...]] = deque()
         self._pending: deque[tuple[ReplyCallback, tuple[Any, ...]]] = deque()
@@ -130,6 +136,11 @@ class Link:
     def is_busy(self) -> bool:
         """Whether any command is awaiting its reply."""
         return bool(self._pending)
+
+    @property
+    def allows_small_read(self) -> bool:
+        """Whether a read of at most SMALL_READ_BYTES may be sent now without `read_permit`."""
+        return self.is_up and len(self._pending) < SMALL_READS_MAX
 
     # --- commands ---
 
@@ -256,7 +267,7 @@ class Link:
 
     def _check_server(self, hello: Any) -> None:
         """Raise an error that ends the connection if the reply to HELLO shows that the server cannot be used."""
-        if not isinstance(hello, dict):  # The connection has been lost already.
+        if not isinstance(hello, dict):  # The server has replied with an error.
             return
         self.is_cluster_node = hello.get(b"mode") == b"cluster"
         if hello.get(b"mode") == b"sentinel":
@@ -274,8 +285,16 @@ class Link:
                 self.send("HELLO", on_reply=partial(self._on_probed, time.monotonic()))
 
     def _on_probed(self, sent_at: float, hello: Any) -> None:
-        self._probed_at = sent_at
+        if isinstance(hello, EngineError):  # The connection has been lost, so `_read` has ended.
+            return
+        self._mark_alive(sent_at)
         self._check_server(hello)
+
+    def _mark_alive(self, probed_at: float) -> None:
+        """Give the server another SILENCE_SECONDS to answer a probe. Only the greenlet that reads may call this."""
+        self._probed_at = probed_at
+        self._silence.close()
+        self._silence = gevent.Timeout.start_new(SILENCE_SECONDS, TimeoutError("timed out"))
 
     def _run(self) -> None:
         """Connect, read until the connection fails, and reconnect with exponential backoff, forever."""
@@ -305,6 +324,7 @@ class Link:
                 self.error = repr(error)
                 log.exception("unexpected error on the connection to Redis at %s; reconnecting", self.name)
             finally:
+                self._silence.close()
                 gevent.killall(helpers)
                 if self._connection is not None:
                     self._connection.disconnect()
@@ -349,7 +369,7 @@ class Link:
             while self._unsent:
                 batch = [self._unsent.popleft() for _ in range(min(COMMANDS_PER_WRITE, len(self._unsent)))]
                 try:
-                    connection.send_packed_command([b"".join(map(pack_command, batch))], check_health=False)
+                    write_frames(connection, b"".join(map(pack_command, batch)))
                 except Exception as error:
                     log.debug("failed to write to Redis at %s: %s", self.name, error)
                     connection.disconnect()  # The reader notices the closed socket and reconnects.
@@ -357,9 +377,9 @@ class Link:
 
     def _read(self) -> None:
         """Dispatch replies and push messages until the connection fails or stalls."""
-        self._probed_at = time.monotonic()
+        self._mark_alive(time.monotonic())
         for frame_count, frame in enumerate(read_frames(self._connection), 1):
-            # The socket's timeout does not notice if this worker was frozen, or if only its commands are lost.
+            # `_silence` cannot interrupt this loop if the worker was frozen while frames were waiting.
             silence = time.monotonic() - self._probed_at
             if silence > SILENCE_SECONDS:
                 raise EngineError(f"the connection or this worker has been stalled for {silence:.0f} s")
@@ -410,7 +430,7 @@ class Replies:
         self._count = count
         self._received: list[Any] = []
         self._unsent: list[EngineError] = []
-        self._is_complete = gevent.event.Event()
+        self._is_complete = Latch()
 
     def add(self, reply: Any) -> None:
         self._received.append(reply)

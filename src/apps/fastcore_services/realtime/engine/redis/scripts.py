@@ -54,11 +54,14 @@ _SHARED = f"""
 local UNUSED_MS = {UNUSED_SECONDS * 1000}
 local time = redis.call('TIME')
 local now = time[1] * 1000 + math.floor(time[2] / 1000)
+local function is_expired(entry, ttl)
+  return string.match(entry[1], '-(%d+)') + ttl <= now
+end
 -- Deletes expired publications. The stream's own TTL covers only the newest one.
 local function trim_expired(history, ttl)
   while true do
     local oldest = redis.call('XRANGE', history, '-', '+', 'COUNT', 1)[1]
-    if not oldest or string.match(oldest[1], '-(%d+)') + ttl > now then return end
+    if not oldest or not is_expired(oldest, ttl) then return end
     redis.call('XDEL', history, oldest[1])
   end
 end
@@ -165,27 +168,36 @@ return positions
 #   ttl: The history's TTL in milliseconds.
 #   command, first, last: XRANGE or XREVRANGE, and the range of offsets to read.
 #   limit, max_bytes: Reading stops once this many publications or bytes have been read.
+#   is_bounded: 1 to return nil instead of a page that reaches `max_bytes`, which its last publication can far exceed.
 #   detects_rollbacks: 1 to start a new epoch after a Redis restart or failover.
 READ = _script(
     _EPOCHS
     + """
-local new_epoch, ttl, command, first, last, limit, max_bytes, detects_rollbacks = unpack(ARGV)
+local new_epoch, ttl, command, first, last, limit, max_bytes, is_bounded, detects_rollbacks = unpack(ARGV)
 local epoch, offset = current_epoch(KEYS[1], KEYS[2], new_epoch, detects_rollbacks == '1' and replication_id() or '')
 if epoch == '' then return {'0', '', {}, '0'} end
 if new_epoch ~= '' then keep_for(KEYS[1], UNUSED_MS) end
+-- Reads publications that have not expired. Usually none has, and one command suffices.
+local function read_batch(count)
+  local batch = redis.call(command, KEYS[2], first, last, 'COUNT', count)
+  local oldest = batch[command == 'XRANGE' and 1 or #batch]
+  if not oldest or not is_expired(oldest, ttl) then return batch end
+  trim_expired(KEYS[2], ttl)
+  return redis.call(command, KEYS[2], first, last, 'COUNT', count)
+end
 local found, reached, bytes_left = {}, '0', tonumber(max_bytes)
-if limit ~= '0' then trim_expired(KEYS[2], ttl) end
 while #found < tonumber(limit) and bytes_left > 0 do
-  -- Small batches, because Redis copies each one whole.
-  local batch = redis.call(command, KEYS[2], first, last, 'COUNT', math.min(8, limit - #found))
-  if #batch == 0 then break end
+  local count = math.min(8, limit - #found) -- Batches are small, because Redis copies each one whole.
+  local batch = read_batch(count)
   for _, entry in ipairs(batch) do
     if bytes_left <= 0 then break end
     found[#found + 1], reached = entry[2][2], string.match(entry[1], '%d+')
     bytes_left = bytes_left - #entry[2][2]
   end
+  if #batch < count then break end
   first = string.format('%.0f', reached + (command == 'XRANGE' and 1 or -1))
 end
+if is_bounded == '1' and bytes_left <= 0 then return nil end
 return {offset, epoch, found, reached}
 """
 )

@@ -22,6 +22,7 @@ import redis
 from fastcore._internal.channels import ChannelsError
 from fastcore._internal.fanout import Fanout
 from fastcore_services.common.runtime import background
+from fastcore_services.common.runtime.latch import Latch
 from fastcore_services.realtime.config.redis import Redis
 from fastcore_services.realtime.core.messages import push
 from fastcore_services.realtime.engine.base import EngineError, EngineUnavailableError
@@ -80,7 +81,7 @@ class Topic:
     link: Link | None = None
     is_confirmed: bool = False
     """Whether Redis has confirmed the subscription."""
-    is_open: gevent.event.Event = field(default_factory=gevent.event.Event)
+    is_open: Latch = field(default_factory=Latch)
     """Set once the Redis subscription is active and its messages can be delivered to clients."""
     has_gap: bool = False
     """Whether the subscription has been interrupted, and its clients have not been told yet."""
@@ -290,7 +291,7 @@ class Topics:
                 if link.is_up and not self.may_subscribe():
                     raise EngineUnavailableError("this worker cannot read the server API requests that it has missed")
                 self._subscribe(topic)
-            is_open = topic.is_open.is_set() or self.servers.link_for(key).wait(topic.is_open.wait)
+            is_open = topic.is_open.is_set or self.servers.link_for(key).wait(topic.is_open.wait)
         except EngineError as error:
             self._mark_lost(topic, error)
             raise
@@ -357,7 +358,7 @@ class Topics:
     def on_message(self, link: Link, key: bytes, message: bytes) -> None:
         """Copy a Pub/Sub message to the ring buffer. Its first line has the offset, epoch and batching delay."""
         topic = self._topics.get(key)
-        if topic is None or topic.link is not link or not topic.is_open.is_set():
+        if topic is None or topic.link is not link or not topic.is_open.is_set:
             return
         header, _, body = message.partition(b"\n")
         try:
@@ -427,7 +428,7 @@ class Topics:
             self._is_retry_due.set()
 
     def _mark_lost(self, topic: Topic, reason: object = "the connection was lost") -> None:
-        topic.has_gap = topic.has_gap or topic.is_open.is_set()
+        topic.has_gap = topic.has_gap or topic.is_open.is_set
         topic.is_open.clear()
         topic.is_confirmed = False
         topic.last_error = reason
@@ -475,6 +476,7 @@ class Topics:
         *,
         start_epoch: bool = False,
         max_bytes: int = REPLAY_BYTES_MAX,
+        is_bounded: bool = False,
     ) -> tuple[object, ...]:
         """Build the Redis command that reads a channel's latest offset and its stored messages.
 
@@ -483,13 +485,14 @@ class Topics:
             command: XRANGE or XREVRANGE, which reads at most `limit` publications from offset `first` to `last`.
             start_epoch: Start a new history stream if the channel has none.
             max_bytes: Stop reading once the publications reach this size.
+            is_bounded: Reply with None in that case, so that the reply is always smaller than `max_bytes`.
         """
         keys = [self.key(channel, ":meta"), self.key(channel, ":history")]
         if isinstance(first, int):  # Clamp the offset, because it comes from a client and may be out of range.
             first = min(max(first, 0), OFFSET_MAX)
         epoch = new_epoch() if start_epoch else ""
         return scripts.READ.call(
-            keys, epoch, history_ttl, command, first, last, limit, max_bytes, self.detects_rollbacks
+            keys, epoch, history_ttl, command, first, last, limit, max_bytes, int(is_bounded), self.detects_rollbacks
         )
 
     def _on_confirmed(self, topic: Topic, link: Link, reply: Any) -> None:
