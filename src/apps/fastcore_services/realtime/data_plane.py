@@ -135,6 +135,8 @@ class DataPlaneApp:
 
 def _websocket_format(query: Mapping[str, list[str]], subprotocols: str) -> WireFormat:
     """Return Protobuf if the query string asks for it, or else the encoding of the first known subprotocol."""
+    if not query and not subprotocols:
+        return WEBSOCKET_JSON
     if "protobuf" in (*query.get("cf_protocol", ()), *query.get("format", ())):
         return WEBSOCKET_PROTOBUF
     for name in subprotocols.split(","):

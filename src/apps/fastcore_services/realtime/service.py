@@ -12,6 +12,7 @@ import gevent
 import gevent.event
 from gunicorn.arbiter import Arbiter
 
+from fastcore._internal import stackchunks
 from fastcore._internal.channels import Channels
 from fastcore._internal.fanout import Fanout
 from fastcore.reactor import Reactor, descriptor_share
@@ -56,6 +57,9 @@ CLOSING_SECONDS = 2  # The end of `timeouts.drain` is left for the last clients 
 # With the default of 700, the objects of waiting commands reach the oldest generation, whose collections then take a
 # tenth of the time during a reconnect storm.
 GC_THRESHOLD = 10_000
+# Each command that waits for Redis or a webhook has a greenlet with a frame stack of 16 KB. In a reconnect storm,
+# hundreds wait at once, and mapping new stacks for them takes up to a tenth of the time.
+KEPT_STACKS = 512
 BUFFER_BYTES = 128 << 20  # A worker's budget for the input and output of its clients.
 
 
@@ -93,6 +97,7 @@ class RealtimeService:
         settings = self.settings
         memory = self.settings.memory
         gc.set_threshold(GC_THRESHOLD)
+        stackchunks.install(KEPT_STACKS)
         self.metrics = worker.metrics
         failed_logins.export_to(worker.metrics)
         history = open_history(worker.region, memory.history)

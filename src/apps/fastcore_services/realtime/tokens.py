@@ -100,8 +100,7 @@ class TokenVerifier:
         if early > self._leeway:
             detail = f"the token's nbf is {early:.0f} s in the future, beyond {self._name}.leeway"
             raise CommandError(INTERNAL, f"{detail}; synchronize the clocks")
-        if "expire_at" in claims or "subs" in claims:
-            check_not_expired(claims, now)
+        check_not_expired(claims, now)
         return claims
 
     def _verified_claims(self, text: str) -> dict[str, Any]:

@@ -110,6 +110,8 @@ def check_not_expired(fields: Fields, now: float) -> None:
 
     The subscriptions listed under `subs` are checked in the same way.
     """
+    if "expire_at" not in fields and "subs" not in fields:
+        return
     for part in (fields, *_subs(fields).values()):
         # A time that is absent or 0 means never.
         if 0 < (_seconds(part, "expire_at") or 0) <= now:
@@ -131,7 +133,10 @@ def json_field(fields: Fields, name: str) -> bytes:
             # The value has a lone surrogate. The json module writes it as an escape, which can then be replaced.
             repaired = replace_lone_surrogates(json.dumps(value).encode())
             return encode(json.loads(repaired))
-    encoded = _text(fields, f"b64{name}")
+    encoded_name = "b64" + name
+    if encoded_name not in fields:
+        return b""
+    encoded = _text(fields, encoded_name)
     try:
         return validate_json(base64.b64decode(encoded)) if encoded else b""
     except ValueError:

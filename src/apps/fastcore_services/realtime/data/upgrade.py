@@ -63,7 +63,8 @@ class UpgradeHandler:
                 environ["REQUEST_METHOD"],
                 [(name, environ[key]) for key, name in HANDSHAKE_HEADERS.items() if key in environ],
                 http_version=environ["SERVER_PROTOCOL"].removeprefix("HTTP/"),
-                protocols=protocols,
+                # The supported names are validated in each call, which is wasted on a client that offers none.
+                protocols=protocols if "HTTP_SEC_WEBSOCKET_PROTOCOL" in environ else (),
                 deflate=self._deflate if self._settings.compress is not None else None,
             )
         except HandshakeError as error:
@@ -92,7 +93,7 @@ class UpgradeHandler:
             UpgradeRejectedError: The handshake is invalid, or a connection limit is reached.
         """
         handshake = self.negotiate(environ, protocols)
-        header_lines = b"\r\n".join(name + b": " + value for name, value in handshake.headers)
+        header_lines = b"\r\n".join(map(b": ".join, handshake.headers))
         account = self._admit(environ, session, user)
         sock, unread_input, tls = self._take_connection(environ, "a WebSocket handshake must not have a request body")
         return Client(
