@@ -248,6 +248,7 @@ build/asan/libfuzzer.so:
 bench: dev $(VENV)/.installed-bench ## run the benchmarks and write build/benchmarks/index.html (BENCH="cache kv" selects some)
 	@tools/system-packages bench
 	@tools/benchmark-peers
+	@! command -v go >/dev/null || $(MAKE) --silent build/river $(PEERS_realtime)
 	$(PY) -m perf.run $(BENCH)
 
 build/river: $(wildcard perf/load/tasks/river/*)
