@@ -79,7 +79,6 @@ class Connection(io.RawIOBase):
         self._parser = h11.Connection(h11.CLIENT, HEAD_BYTES_MAX)
         self._unread = memoryview(b"")
         self._is_tcp = not address.path
-        self._is_tls = tls is not None
         self._received = 0
         self._wire_bytes_max = wire_bytes_max
         self._socket = _open_socket(address, timeout, tls, server_name)
@@ -166,12 +165,9 @@ class Connection(io.RawIOBase):
 
     def _receive(self) -> bytes:
         assert self._socket is not None
-        # Without an immediate ACK, a server that writes its head and body separately waits for 40 ms. With TLS, even
-        # the first call can wait for a second segment.
-        if self._is_tcp and (self._received or self._is_tls):
+        if self._is_tcp:  # Without an immediate ACK, a server that writes its head and body separately waits for 40 ms.
             self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 1)
-        if self._received:
-            gevent.sleep()  # A server that sends endlessly must not block the event loop and the timeouts.
+        gevent.sleep()  # A server that sends endlessly must not block the event loop and the timeouts.
         data = self._socket.recv(HEAD_BYTES_MAX)
         self._received += len(data)
         if self._received > self._wire_bytes_max:
