@@ -5,6 +5,11 @@ import re
 NOT_PROFILED = "not profiled"
 
 CAUSES = {
+    # The whole system.
+    r"^\d+ requests/s, .*CPU ms per second": "the broker and the periodic work run Python, where Redis and nginx run C",
+    r"^\d+ requests/s, stream ": "a job sends its stream in batches, 40 ms apart",
+    r"^\d+ requests/s, .*p99 in ms": NOT_PROFILED,
+    r"^memory, .*peer: stack": "each of the four servers is a Python process",
     # The gateway.
     r"^99 bytes, [\d,]+ requests/s": NOT_PROFILED,
     r"^99 bytes, 1,000 connections": NOT_PROFILED,
@@ -20,6 +25,12 @@ CAUSES = {
     r"^enqueue, sequential.*CPU-second": "the broker makes 73 Python calls for a put, of which none stands out",
     r"^an enqueue every 20 ms.*peer: celery\)": "fastcore syncs before it replies, and this Redis does not",
     r"^single enqueues": "each job passes the broker (240 of 530 µs), which pgqueuer does not have",
+    r"^idle, all processes \(default River": "the broker polls for transactional jobs, and sends heartbeats",
+    r"^transactional enqueue": "a job is validated in SQL, and written to the inbox before its queue",
+    # The real-time server.
+    r"on Redis \(peer: Centrifugo\), Redis's CPU": "each script also runs INFO, a tenth of it, to detect lost writes",
+    r"^connect through a webhook": "the webhook's HTTP client, h11, is written in Python",
+    r"peer: Centrifugo": "the Python interpreter takes over half of a request, and no function stands out",
     # The key-value store.
     r"^SET of 16 KB": "the profile has no hot spot: both servers copy a value five times, and our checksum takes 2%",
     r"^HGET ": NOT_PROFILED,
