@@ -72,7 +72,7 @@ def measure(coverage: Coverage, scope: str) -> tuple[float, int]:
 
 
 def summarize(by_fuzzer: Mapping[str, Coverage]) -> str:
-    """Return the README's paragraph: the figure of all fuzzers together, that of each alone, and their scope."""
+    """Return a paragraph with the figure of all fuzzers together, that of each alone, and their scope."""
     share, lines = measure(merge(by_fuzzer.values()), " ".join(UNTRUSTED[name] for name in by_fuzzer))
     alone = [f"`{name}` {measure(coverage, UNTRUSTED[name])[0]:.0%}" for name, coverage in by_fuzzer.items()]
     return (
@@ -91,7 +91,7 @@ def print_coverage(by_fuzzer: Mapping[str, Coverage]) -> None:
     print(f"{'':55}", *(f"{name:>8}" for name in columns), f"{'lines':>8}")
     for path, lines in sorted(total.items()):
         print(f"cext/{path:50}", *(f"{counts[path] / lines:8.0%}" for counts in reached), f"{lines:8}")
-    print(f"\nThe release gate requires {REQUIRED:.0%} of all fuzzers together. For the README:\n")
+    print(f"\nThe release gate requires {REQUIRED:.0%} for each service. For docs/releasing.md:\n")
     print(textwrap.fill(summarize(by_fuzzer), 120))
 
 
