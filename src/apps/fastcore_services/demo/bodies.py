@@ -1,9 +1,9 @@
 """Decoding and validation of JSON request bodies."""
 
-from typing import Any
-
 import falcon
 import msgspec
+
+from fastcore_services.common.control.inputs import limit_body, read_bytes
 
 
 def read[T](req: falcon.Request, kind: type[T], max_bytes: int = 16_384) -> T:
@@ -16,9 +16,8 @@ def read[T](req: falcon.Request, kind: type[T], max_bytes: int = 16_384) -> T:
     media_type, _, _ = (req.content_type or "").partition(";")
     if media_type.strip().lower() != falcon.MEDIA_JSON:
         raise falcon.HTTPUnsupportedMediaType(description="the request must have Content-Type: application/json")
-    data: Any = req.bounded_stream.read(max_bytes + 1)
-    if len(data) > max_bytes:
-        raise falcon.HTTPContentTooLarge(description=f"the request body must have at most {max_bytes} bytes")
+    limit_body(req, max_bytes)
+    data = read_bytes(req)
     try:
         return msgspec.json.decode(data, type=kind)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:

@@ -17,7 +17,7 @@ class Echo:
 
     def on_post(self, req: falcon.Request, resp: falcon.Response) -> None:
         size = 0
-        while chunk := req.bounded_stream.read(65536):
+        while chunk := req.stream.read(65536):
             size += len(chunk)
         resp.media = {"method": req.method, "path": req.path, "body_bytes": size}
 

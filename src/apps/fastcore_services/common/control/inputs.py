@@ -66,11 +66,36 @@ def read_query(req: falcon.Request, declared: Mapping[str, Parameter]) -> dict[s
     return values
 
 
-def read_body(req: falcon.Request) -> bytes:
-    """Return the request body. Raise 400 if it is not valid UTF-8."""
+def limit_body(req: falcon.Request, bytes_max: int) -> None:
+    """Raise 413 if the body is announced to exceed `bytes_max`. `read_bytes` applies the limit to a chunked body."""
+    req.context.body_bytes_max = bytes_max
+    _check_size(req, req.content_length or 0)
+
+
+def _check_size(req: falcon.Request, size: int) -> None:
+    bytes_max = req.context.body_bytes_max
+    if size > bytes_max:
+        raise falcon.HTTPContentTooLarge(description=f"the request body must have at most {bytes_max} bytes")
+
+
+def is_chunked(req: falcon.Request) -> bool:
+    """Return whether the request has a body whose size is known only once it has been read (RFC 9112, 7.1)."""
+    return "HTTP_TRANSFER_ENCODING" in req.env
+
+
+def read_bytes(req: falcon.Request) -> bytes:
+    """Return the request body, after `limit_body`. Raise 413 if it is too large."""
     if "body" not in req.context:  # The stream can be read only once, so keep the body for later calls.
-        req.context.body = req.bounded_stream.read()
+        stream = req.stream if is_chunked(req) else req.bounded_stream  # The latter is empty without a Content-Length.
+        req.context.body = stream.read(req.context.body_bytes_max + 1)
     body: bytes = req.context.body
+    _check_size(req, len(body))
+    return body
+
+
+def read_body(req: falcon.Request) -> bytes:
+    """Like `read_bytes`, but also raise 400 if the body is not valid UTF-8."""
+    body = read_bytes(req)
     try:
         body.decode()
     except UnicodeDecodeError as error:

@@ -10,7 +10,7 @@ import falcon
 import msgspec
 
 from fastcore import __version__
-from fastcore_services.common.control.inputs import Parameter, read_query
+from fastcore_services.common.control.inputs import Parameter, limit_body, read_query
 
 BODY_BYTES = 65_536
 ANY_TYPE = "*/*"
@@ -111,8 +111,7 @@ def _check_body(endpoint: Endpoint, req: falcon.Request) -> None:
         raise falcon.HTTPUnsupportedMediaType(
             description=f"the request must have Content-Type: {' or '.join(endpoint.body_types)}"
         )
-    if (req.content_length or 0) > endpoint.body_bytes:
-        raise falcon.HTTPContentTooLarge(description=f"the request body must have at most {endpoint.body_bytes} bytes")
+    limit_body(req, endpoint.body_bytes)
 
 
 class EncodedPaths:

@@ -11,7 +11,7 @@ import falcon
 
 from fastcore_services.common.config.credentials import accepted_values, is_accepted
 from fastcore_services.common.control import openapi, problem_details
-from fastcore_services.common.control.inputs import Parameter
+from fastcore_services.common.control.inputs import Parameter, read_bytes
 from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.common.runtime.failed_logins import failed_logins
 from fastcore_services.realtime.api.documents import Documents
@@ -68,7 +68,7 @@ def _endpoints(methods: Methods, tracer: ApiTracer, body_limits: dict[str, int])
         Endpoint(
             f"/api/{name}",
             method.summary,
-            tracer.wrap(partial(_execute, methods, name, body_limits.get(name, BODY_BYTES))),
+            tracer.wrap(partial(_execute, methods, name)),
             method="POST",
             body=method.request,
             body_types=(falcon.MEDIA_JSON, openapi.ANY_TYPE),  # Centrifugo's curl examples send no JSON type.
@@ -123,24 +123,17 @@ class ErrorMode:
             resp.status, resp.data = _transport_error(resp.data)
 
 
-def _execute(methods: Methods, name: str, limit: int, req: falcon.Request) -> tuple[bytes, bytes]:
-    body = _read_body(req, limit)
+def _execute(methods: Methods, name: str, req: falcon.Request) -> tuple[bytes, bytes]:
+    body = read_bytes(req)
     return body, methods.handle(name, body, req.env)
 
 
 def _execute_legacy(methods: Methods, req: falcon.Request) -> tuple[bytes, bytes]:
-    body = _read_body(req)
+    body = read_bytes(req)
     try:
         return body, methods.handle_legacy(body, req.env)
     except (ValueError, RecursionError) as error:
         raise falcon.HTTPBadRequest(description=f"invalid request to /api: {error}") from None
-
-
-def _read_body(req: falcon.Request, limit: int = BODY_BYTES) -> bytes:
-    body: bytes = req.stream.read(limit + 1)  # `bounded_stream` would be empty for a chunked request.
-    if len(body) > limit:
-        raise falcon.HTTPContentTooLarge(description=f"the request body must have at most {limit} bytes")
-    return body
 
 
 class HttpErrorLog:

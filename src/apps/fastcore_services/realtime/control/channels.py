@@ -8,7 +8,7 @@ from msgspec import Struct
 
 from fastcore_services.common.config import masking
 from fastcore_services.common.control.audit import details
-from fastcore_services.common.control.inputs import Parameter, link_next_page
+from fastcore_services.common.control.inputs import Parameter, link_next_page, read_bytes
 from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.realtime.control.queries import PAGING, Workers
 from fastcore_services.realtime.core.claims import validate_json
@@ -131,7 +131,7 @@ class ChannelViews:
 
     def publish(self, req: falcon.Request, resp: falcon.Response, channel: str) -> None:
         options = self._options(channel)
-        data = req.bounded_stream.read()
+        data = read_bytes(req)
         try:
             position = publish_one(self._workers.node, Publication([channel], Entry(validate_json(data)), options))
         except ValueError as error:

@@ -9,7 +9,7 @@ import falcon
 import gevent
 
 from fastcore_client.job import JOB_BYTES_MAX, LARGE_BYTES
-from fastcore_services.common.control.inputs import link_next_page, read_body
+from fastcore_services.common.control.inputs import is_chunked, link_next_page, read_body
 from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.tasks.control.service_state import ServiceState
 from fastcore_services.tasks.core.job import InvalidJobError
@@ -57,10 +57,10 @@ class StoreAccess:
             )
 
     def admit_in_turns(self, endpoint: Endpoint) -> Endpoint:
-        """Return a copy of `endpoint` that waits for a turn before it reads a large body. See `Turns`."""
+        """Return a copy of `endpoint` that waits for a turn before it reads a body that may be large. See `Turns`."""
 
         def handle(req: falcon.Request, resp: falcon.Response, **names: Any) -> None:
-            if (req.content_length or 0) <= LARGE_BYTES:
+            if not is_chunked(req) and (req.content_length or 0) <= LARGE_BYTES:
                 endpoint.handler(req, resp, **names)
                 return
             turns = self.server.turns
