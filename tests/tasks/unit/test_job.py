@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 
 from fastcore_client._shared import retry_backoff
 from fastcore_client._shared.job_options import Custom
+from fastcore_services.tasks.config import load_settings
 from fastcore_services.tasks.core.job import Failure, InvalidJobError, Job, read_job, retry_policy, unique_key
 from fastcore_services.tasks.core.nesting import NESTING_MAX
 from fastcore_services.tasks.core.timestamps import format_time
@@ -234,3 +235,9 @@ def test_json_is_accepted_up_to_the_maximum_depth_and_brackets_in_strings_do_not
 def test_limit_is_found_under_any_spelling_of_its_name(name: bytes) -> None:
     job = read_job(b'{"jid":"a","jobtype":"t","args":[],"custom":{"%b":{"key":"k","concurrency":1}}}' % name, 0)
     assert job.limit is not None and job.limit.key == "k"
+
+
+@pytest.mark.parametrize(("size", "is_valid"), [("999", False), ("1000", True), ("16MB", True), ("17MB", False)])
+def test_size_limit_of_the_embedded_store_is_bounded(size: str, is_valid: bool) -> None:
+    problems = load_settings(text=f"limits: {{line_bytes: {size}}}", environ={}).problems
+    assert ["limits.line_bytes" in str(problem) for problem in problems] == ([] if is_valid else [True])
