@@ -1,5 +1,6 @@
 """The processes of each side. All may use both cores, and store their data on a real disk."""
 
+import abc
 import json
 import os
 import secrets
@@ -76,16 +77,17 @@ class Stack(ExitStack):
         self.name = name
         self.directory = Path(self.enter_context(tempfile.TemporaryDirectory(prefix="system-", dir=ROOT / "build")))
 
+    @abc.abstractmethod
     def start(self) -> None:
-        raise NotImplementedError
+        """Start all parts, and set `port`."""
 
+    @abc.abstractmethod
     def cpu_seconds(self) -> dict[str, float]:
         """Return the CPU time of each part so far. The parts WEB and WORKER run the application's code."""
-        raise NotImplementedError
 
+    @abc.abstractmethod
     def memory_bytes(self) -> dict[str, float]:
         """Return the proportional set size of each part."""
-        raise NotImplementedError
 
     def _run(self, service: Service) -> Service:
         service.core = f"{SERVER_CORE},{LOAD_CORE}"
