@@ -72,7 +72,7 @@ def measure(coverage: Coverage, scope: str) -> tuple[float, int]:
 
 
 def summarize(by_fuzzer: Mapping[str, Coverage]) -> str:
-    """Return a paragraph with the figure of all fuzzers together, that of each alone, and their scope."""
+    """Return a paragraph with the coverage of all fuzzers together, that of each alone, and their scope."""
     share, lines = measure(merge(by_fuzzer.values()), " ".join(UNTRUSTED[name] for name in by_fuzzer))
     alone = [f"`{name}` {measure(coverage, UNTRUSTED[name])[0]:.0%}" for name, coverage in by_fuzzer.items()]
     return (
