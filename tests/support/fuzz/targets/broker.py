@@ -16,6 +16,7 @@ from tests.gateway.support import http2_frames as h2
 from tests.support.fragmenting import Pki
 from tests.support.fuzz.conversation import FIN, REPEAT, RESET, SEPARATOR, SPLIT, STALL, Endpoint, connect, steps
 from tests.support.fuzz.encodings import GRPC, JSON, SETTINGS_FRAME, encode_grpc, encode_http1, frame, request, request2
+from tests.support.fuzz.http_seeds import http_seeds
 from tests.support.fuzz.server import WAIT_SECONDS
 from tests.support.fuzz.target import SECRET, Seed, Target
 from tests.support.ports import free_ports
@@ -117,6 +118,7 @@ class Broker(Target):
                 )
         yield from self._grpc()
         yield from self._http()
+        yield from http_seeds("m", "/jobs", json.dumps(STEP))
 
     def _grpc(self) -> Iterator[Seed]:
         step = {"job_type": "step", "takes_result": True}

@@ -14,6 +14,7 @@ from fastcore_client._shared import stream_grants
 from tests.support.fragmenting import Pki
 from tests.support.fuzz.conversation import RAW, REPEAT, SPLIT, STALL, Endpoint, connect, steps
 from tests.support.fuzz.encodings import JSON, UPGRADE, encode_http1, encode_websocket, request, response, sign_tokens
+from tests.support.fuzz.http_seeds import http_seeds
 from tests.support.fuzz.target import SECRET, Seed, Target
 from tests.support.ports import free_ports
 
@@ -115,6 +116,7 @@ class Realtime(Target):
             "s": websocket("/connection/websocket", port=secure, tls=pki.client()),
             "t": websocket("/collab/room{}", port=guarded),
             "c": Endpoint(partial(connect, port), lambda payload: encode_http1(sign_tokens(payload))),
+            "h": Endpoint(partial(connect, secure, pki.client()), encode_http1),
             "m": Endpoint(partial(connect, control), encode_http1),
             "x": Endpoint(accept, encode_http1),
         }
@@ -189,6 +191,8 @@ class Realtime(Target):
         yield from self._http_seeds(subscribe[1:], tagged)
         yield from self._api_seeds(subscribed)
         yield from self._event_seeds(tagged)
+        for letter in "ch":
+            yield from http_seeds(letter, "/api/publish", compact({"channel": "a", "data": 1}), f"X-API-Key: {SECRET}")
         update = b"\x82" + create_update_message(yjs_update())
         awareness = BINARY + '\1\x0b\1\1\1\7{"a":1}'
         yield (
