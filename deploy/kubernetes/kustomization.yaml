@@ -6,7 +6,7 @@ namespace: fastcore
 resources: [gateway.yaml, kv.yaml, realtime.yaml, tasks.yaml, worker.yaml]
 
 images:
-  - {name: fastcore, newName: registry.example.com/fastcore, newTag: 0.1.0}  # built from the repository's Dockerfile
+  - {name: fastcore, newName: registry.example.com/fastcore, newTag: 0.2.0}  # built from the repository's Dockerfile
   - {name: application, newName: registry.example.com/application, newTag: 1.0.0}  # your code and the client
 
 # A generated name contains a hash of the file, so a changed file starts a rolling update of its service.

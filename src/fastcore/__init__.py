@@ -10,7 +10,7 @@ TYPE_CHECKING = False  # Importing it from typing would add several milliseconds
 
 __all__ = ["__version__", "get_include"]
 
-__version__ = "0.1.0"
+__version__ = "0.2.0"
 
 _SUBMODULES = (
     "cache",
