@@ -20,8 +20,8 @@ POLL_SECONDS = 1.0
 
 
 class ScaleReply(Struct):
-    startable: int
-    """The number of jobs that only wait for a worker."""
+    startable: int | None = None
+    """The number of jobs that only wait for a worker. A broker of 0.1.0 does not tell it."""
 
 
 class Autoscaler(threading.Thread):
@@ -62,6 +62,8 @@ class Autoscaler(threading.Thread):
                 )
                 return
             startable = from_json(reply or b"{}", type=ScaleReply).startable
+            if startable is None:
+                continue
             recommended = math.ceil((busy_slots + startable) / process_group.group.slots)
             size = self._stabilizer.update(time.monotonic(), recommended)
             if size != process_group.size:
