@@ -15,6 +15,7 @@ from pydantic import SecretStr
 
 from fastcore_client._shared.exits import FAILED, NO_INPUT
 from fastcore_services.cli.main import main
+from fastcore_services.gateway.auth.verification import tag
 from fastcore_services.gateway.consumers.documents import ConsumerChange, NewConsumer
 from fastcore_services.gateway.consumers.editor import ConsumerEditor
 from fastcore_services.gateway.legacy import quotas
@@ -246,6 +247,21 @@ def test_gateway_serves_only_once_it_has_imported_its_state_directory(
     eventually(lambda: gateway.get("/readyz")[0] == 200)
     assert statuses(gateway, "acme-key", "hobby-key") == [200, 200]
     assert statuses(gateway, "acme-revoked", "former-key", "hobby-leaked") == [401, 401, 401]
+
+
+@pytest.mark.parametrize("provider", ["", pytest.param("customers", marks=pytest.mark.full)])
+def test_revoked_subject_keeps_blocking_the_keys_that_it_got_before_the_upgrade(
+    start_gateway: Callable[..., Gateway], tmp_path: Path, provider: str
+) -> None:
+    before_the_keys = legacy_state.extract(tmp_path) - 3600
+    state = tmp_path / "first/state"
+    revocation = {"mark": tag("sub", provider, "acme").hex(), "at": before_the_keys, "until": legacy_state.UNTIL}
+    with (state / "revocations").open("a") as file:
+        print(json.dumps(revocation), file=file)
+    gateway = start_gateway(SETTINGS, state=state, token=True)
+    assert statuses(gateway, "acme-key", "acme-spare", "hobby-key") == [401, 401, 200]
+    assert call(gateway, "POST", "/consumers/acme/keys", {"key": "acme-key-after-the-upgrade"})[0] == 201
+    eventually(lambda: status_with(gateway, "acme-key-after-the-upgrade") == 200)
 
 
 @pytest.mark.full

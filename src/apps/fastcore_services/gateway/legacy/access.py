@@ -5,6 +5,7 @@ another machine's outdated replica undoes a change. If both sides have changed a
 wins, and otherwise the store does.
 """
 
+import itertools
 import time
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable
@@ -12,6 +13,8 @@ from dataclasses import dataclass, field
 
 from msgspec.structs import replace
 
+from fastcore_services.gateway.auth.verification import ALL_PROVIDERS, tag
+from fastcore_services.gateway.config.model import Gateway
 from fastcore_services.gateway.consumers.plan_check import PlanCheck
 from fastcore_services.gateway.legacy import progress
 from fastcore_services.gateway.legacy.state import KEY_PREFIX, CannotImportError, OldState, Record, decode_record
@@ -42,13 +45,13 @@ def newest_records(texts: Iterable[str]) -> Newest:
     return newest
 
 
-def copy_access(database: Database, state: OldState, newest: Newest, file_plans: Collection[str]) -> Outcome:
+def copy_access(database: Database, state: OldState, newest: Newest, settings: Gateway) -> Outcome:
     """Import the revocations of `state`, and then its `newest` records. Raises CannotImportError.
 
-    `file_plans` are the plans in the config file, which apply unless the store has a configuration.
+    The plans in `settings` apply unless the store has a configuration.
     """
     outcome = Outcome(skipped=list(state.skipped))
-    _copy_revocations(database, state.revocations, outcome)
+    _copy_revocations(database, _cover_later_keys(state.revocations, newest, settings.auth.providers), outcome)
     by_owner = defaultdict(list)
     for text, record in newest.values():
         # A replica can have a key before it has the key's consumer.
@@ -58,8 +61,22 @@ def copy_access(database: Database, state: OldState, newest: Newest, file_plans:
         with database.writing() as session:
             changes.lock(session)
             entries = [entry for name in names for entry in by_owner[name]]
-            _Merge(session, entries, file_plans, outcome).run()
+            _Merge(session, entries, settings.plans, outcome).run()
     return outcome
+
+
+def _cover_later_keys(found: list[Revocation], newest: Newest, providers: Iterable[str]) -> list[Revocation]:
+    """Date each revocation of a consumer's name to its newest old key, if that is later.
+
+    Version 0.1 refused all keys of a revoked subject. Now a revocation covers only those that are not newer than it.
+    """
+    covering_times = {each.mark: 0.0 for each in found}
+    keys = (record for _, record in newest.values() if record.is_key and record.is_live)
+    for key, provider in itertools.product(keys, (ALL_PROVIDERS, *providers)):
+        mark = tag("sub", provider, key.owner).hex()
+        if mark in covering_times:
+            covering_times[mark] = max(covering_times[mark], key.created)
+    return [replace(each, revoked=max(each.revoked, covering_times[each.mark])) for each in found]
 
 
 def _copy_revocations(database: Database, found: Iterable[Revocation], outcome: Outcome) -> None:

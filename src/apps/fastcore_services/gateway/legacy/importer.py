@@ -58,7 +58,7 @@ def import_all(database: Database, old: OldSettings, new: Gateway) -> tuple[list
         if not state.sources and not old.redis:  # Running in the wrong directory must not create a store there.
             return [], Outcome(skipped=skipped_quotas)
         newest = newest_records(state.records)
-        outcome = copy_access(database, state, newest, new.plans)
+        outcome = copy_access(database, state, newest, new)
         if redis_state:
             with database.writing() as session:
                 progress.save(session, {REDIS: redis_state})
@@ -92,7 +92,7 @@ def _import_at_start(database: Database, settings: Gateway) -> None:
     # Comparing each record with the store would slow down every start.
     snapshot = f"snapshot {in_thread(state.digest)}"
     if (state.records or state.revocations) and not progress.find(database, [snapshot]):
-        outcome = copy_access(database, state, in_thread(newest_records, state.records), settings.plans)
+        outcome = copy_access(database, state, in_thread(newest_records, state.records), settings)
         states[snapshot] = ""
         counts = ", ".join(f"{label}: {count}" for label, count in outcome.counts.items() if count)
         log.warning(
