@@ -202,6 +202,7 @@ def check_requirements(compiler: CCompiler, required: list[SystemLibrary]) -> li
     tools = {
         (f"the C compiler {compiler.compiler_so[0]}", "gcc libc6-dev", "gcc"): has_header("stdio.h"),
         ("Python.h", "python3-dev", "python3-devel"): has_header("Python.h"),
+        ("ar", "binutils", "binutils"): shutil.which(os.environ.get("AR", "ar")),
         ("GNU make", "make", "make"): shutil.which("make"),
     }
     absent = [library for library in SYSTEM_LIBRARIES if not succeeds([*PKG_CONFIG, "--exists", library.name])]
@@ -219,6 +220,11 @@ def check_requirements(compiler: CCompiler, required: list[SystemLibrary]) -> li
                 "\nFor libraries in another prefix, set PKG_CONFIG_PATH. FASTCORE_BUILD=toolkit needs none of them."
             )
         raise SystemExit(message)
+    if not succeeds([*compiler.compiler_so, "-std=gnu23", "-E", "-x", "c", "-"], ""):
+        raise SystemExit(
+            f"error: {compiler.compiler_so[0]} is too old, because it does not know C23. Set CC and CXX to a newer "
+            "GCC, or use the container image; see docs/installation.md."
+        )
     return [library for library in SYSTEM_LIBRARIES if library in absent or (library.name == "re2" and not has_cxx)]
 
 

@@ -38,9 +38,18 @@ def test_partial_build_requires_only_the_libraries_of_its_modules(tmp_path: Path
     assert "apt-get install zlib1g-dev\n" in fail_to_build(tmp_path, PKG_CONFIG=hidden, FASTCORE_MODULES="websocket")
 
 
-@pytest.mark.parametrize(("variable", "name"), [("CC", "the C compiler /nonexistent"), ("PKG_CONFIG", "/nonexistent")])
+@pytest.mark.parametrize(
+    ("variable", "name"), [("CC", "the C compiler /nonexistent"), ("PKG_CONFIG", "/nonexistent"), ("AR", "ar.")]
+)
 def test_missing_build_tool_is_reported(tmp_path: Path, variable: str, name: str) -> None:
     assert f"cannot find {name}" in fail_to_build(tmp_path, **{variable: "/nonexistent"})
+
+
+def test_compiler_without_c23_is_reported_before_anything_is_compiled(tmp_path: Path) -> None:
+    compiler = tmp_path / "old-gcc"
+    compiler.write_text('#!/bin/sh\ncase "$*" in *-std=gnu23*) exit 1;; esac\nexec gcc "$@"\n')
+    compiler.chmod(0o755)
+    assert f"{compiler} is too old, because it does not know C23" in fail_to_build(tmp_path, CC=str(compiler))
 
 
 @pytest.mark.parametrize(
