@@ -34,7 +34,7 @@ fc_metrics_limits fc_metrics_limits_for(uint32_t n, uint32_t slots)
     return (fc_metrics_limits){.slots = slots,
                                .families = 256,
                                .series = n,
-                               .cells = n > 1u << 22 ? 0 : 24 * n + 4096,
+                               .cells = n > 1u << 22 ? 0 : 25 * n + 4096,
                                .text = n > 1u << 22 ? 0 : 128 * n + 65536};
 }
 

@@ -14,6 +14,10 @@ uint32_t fc_metrics_series_count(const fc_metrics *m)
 
 uint32_t fc_metrics_changes(const fc_metrics *m) { return load(&head_of(m)->changes); }
 
+/* The part of the cells or of the text that series may fill. The rest is for families that are defined later, because
+ * a series that does not fit only overflows, but a family that does not fit is an error. */
+static uint32_t series_room(uint32_t limit) { return limit - limit / 32; }
+
 double fc_metrics_usage(const fc_metrics *m)
 {
     uint32_t records = load(&head_of(m)->series), live = records, cells, text;
@@ -24,9 +28,12 @@ double fc_metrics_usage(const fc_metrics *m)
             cells -= s->cells;
             text -= s->text_max;
         }
-    double usage = (double)live / m->limits.series;
-    usage = (double)cells / m->limits.cells > usage ? (double)cells / m->limits.cells : usage;
-    return (double)text / m->limits.text > usage ? (double)text / m->limits.text : usage;
+    double of_series = (double)live / m->limits.series;
+    double of_cells = (double)cells / series_room(m->limits.cells);
+    double of_text = (double)text / series_room(m->limits.text);
+    double usage = of_cells > of_series ? of_cells : of_series;
+    usage = of_text > usage ? of_text : usage;
+    return usage < 1 ? usage : 1;
 }
 
 /* Hash a series' family and labels with FNV-1a. Labels are short and come from configuration, so neither speed nor hash
@@ -119,14 +126,13 @@ static series *take_record(fc_metrics *m, uint32_t cells, uint32_t len)
         }
     uint32_t cell, text;
     get_usage(m, &cell, &text);
-    if (h->series == m->limits.series || cells > m->limits.cells - cell || len > m->limits.text - text)
+    uint32_t text_room = series_room(m->limits.text);
+    if (h->series == m->limits.series || cell + cells > series_room(m->limits.cells) || text + len > text_room)
         return NULL;
     /* Spare text lets a series with longer labels reuse the record. */
     uint32_t share = m->limits.text / m->limits.series * 3 / 4;
-    all[h->series] = (series){.text = text,
-                              .text_max = len < share && share <= m->limits.text - text ? share : len,
-                              .cell = cell,
-                              .cells = cells};
+    all[h->series] = (series){
+        .text = text, .text_max = len < share && text + share <= text_room ? share : len, .cell = cell, .cells = cells};
     store(&h->series, h->series + 1);
     return &all[h->series - 1];
 }

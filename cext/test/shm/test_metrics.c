@@ -129,15 +129,16 @@ static void test_invalid_metric_definitions_are_rejected_and_the_number_of_serie
     CHECK(counter(&m, "last") == 5 && counter(&m, "one_more") == FC_METRICS_EFULL);
     close_metrics(&m);
 
-    /* When the text area is full, new series overflow and new families fail. */
+    /* New series overflow when only the last 16 bytes of text are left, and new families fail when those are used. */
     m = open_new(&small);
     a = counter(&m, "a");
     char labels[600];
     memset(labels, 'x', sizeof labels);
-    CHECK(fc_metrics_series(&m, a, (fc_slice){labels, 500}) != fc_metrics_overflow(&m, a));
+    CHECK(fc_metrics_series(&m, a, (fc_slice){labels, 484}) != fc_metrics_overflow(&m, a));
     CHECK(fc_metrics_series(&m, a, (fc_slice){labels, 11}) == fc_metrics_overflow(&m, a));
-    CHECK(counter(&m, "long_name_for_11_bytes") == FC_METRICS_EFULL);
     CHECK(fc_metrics_series(&m, a, (fc_slice){labels, 10}) != fc_metrics_overflow(&m, a));
+    CHECK(counter(&m, "a_name_that_is_too_long") == FC_METRICS_EFULL && counter(&m, "short_name") == 1);
+    CHECK(fc_metrics_series(&m, a, (fc_slice){labels, 1}) == fc_metrics_overflow(&m, a) && fc_metrics_usage(&m) == 1);
     close_metrics(&m);
     for (int e = FC_METRICS_ELAYOUT; e <= FC_METRICS_ESIZE; e++)
         CHECK(strcmp(fc_metrics_strerror(e), "unknown error") != 0);

@@ -8,9 +8,10 @@
  * Each process calls fc_metrics_claim after fork, and then records with its row and the cell indexes of its series:
  *     fc_metrics_add(row, cell, 1);    fc_hist_record(layout, row + cell, microseconds);
  *
- * Capacity is fixed at creation. Exceeding it with a family is an error. A series that does not fit is counted in its
- * family's {overflow="true"} series, because label values may come from external input. A series that no
- * live process holds can be removed, and a later one of the same size reuses its record, text and cells.
+ * Capacity is fixed at creation. Exceeding it with a family is an error, so series leave some room for families. A
+ * series that does not fit is counted in its family's {overflow="true"} series, because label values may come from
+ * external input. A series that no live process holds can be removed, and a later one of the same size reuses its
+ * record, text and cells.
  *
  * Invariants
  *   1. Only the process whose PID is in a slot writes that row. Cells are accessed with relaxed 64-bit atomics.

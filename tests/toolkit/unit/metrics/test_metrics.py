@@ -7,6 +7,7 @@ import random
 import signal
 import time
 from collections.abc import Callable
+from typing import Any
 
 import pytest
 from prometheus_client.openmetrics.parser import text_string_to_metric_families as parse_openmetrics
@@ -237,6 +238,20 @@ def test_series_beyond_limit_are_counted_in_overflow_series() -> None:
         metrics.gauge(f"g{i}")
     with pytest.raises(RuntimeError, match="no space for another metric family"):
         metrics.gauge("one_more")
+
+
+@pytest.mark.parametrize("padding", ["", "x" * 400], ids=["values", "text"])
+def test_series_leave_space_for_later_families(padding: str) -> None:
+    metrics = Metrics(series_max=4096)
+    define: Callable[..., Any]
+    for define, name in (metrics.histogram, "wait_seconds"), (metrics.counter, "hits"):
+        for width in len(padding), 0:  # The smaller series fill what the larger ones have left.
+            held = [define(name, route=f"{width} {number} {padding[:width]}") for number in range(4097)]
+            assert held[-1].overflowed
+    assert metrics.usage > 0.99
+    metrics.histogram("late_seconds", "A histogram that is first used once the registry is full")
+    for number in range(50):
+        metrics.gauge(f"late{number}", "A gauge that is first used once the registry is full")
 
 
 def test_forked_child_records_metrics_separately_and_they_add_to_the_totals() -> None:
