@@ -82,6 +82,21 @@ def hold_gil_until_opened(fifo: str) -> None:
 
 
 @app.task
+def stall_reporter_until(file: str) -> None:
+    """Succeed, but keep this process from reporting that until `file` exists, as a job that holds the GIL would."""
+    reporter = sys.modules["fastcore_client._worker.reporter"].Reporter
+    send = reporter._send
+
+    def send_later(*arguments: object) -> None:
+        while not Path(file).exists():
+            time.sleep(0.01)
+        send(*arguments)
+
+    reporter._send = send_later
+    note("stalls")
+
+
+@app.task
 def crash() -> None:
     print("about to crash", file=sys.stderr, flush=True)
     ctypes.string_at(0)

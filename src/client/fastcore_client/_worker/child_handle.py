@@ -25,6 +25,7 @@ from fastcore_client._worker.job_table import (
     OVERDUE,
     QUEUED,
     RUNNING,
+    STREAMED,
     Entry,
     JobPipe,
     JobTable,
@@ -49,6 +50,7 @@ log = logging.getLogger("fastcore.tasks.worker")
 
 CRASH_CHARACTERS = 4096  # Limit of the standard error in a Crash message, which must fit into one packet.
 STUCK_SECONDS = 60.0  # A child is stuck if it neither runs nor fetches a job for this long.
+UNREPORTED_SECONDS = 3.0  # The interval between the checks for successes that a child has not reported.
 
 
 class ExitInfo(Struct, frozen=True):
@@ -112,6 +114,9 @@ class ChildHandle(ProcessHandle):
         else:
             self.wid = f"{socket.gethostname()}-{os.getpid()}-{secrets.token_hex(4)}"
         self._busy_at = time.monotonic()
+        self._done_sightings: dict[Entry, int] = {}
+        """The number of consecutive checks that have found each entry DONE."""
+        self._done_checked_at = 0.0
         self.prefetched_at = 0.0
         """The monotonic time of the child's latest Prefetched message."""
         self.is_active = False
@@ -197,7 +202,7 @@ class ChildHandle(ProcessHandle):
         """Run the periodic checks on the child process at monotonic time `now`.
 
         Tells it which broker to use, lets it start fetching after its first successful heartbeat, requeues fetched jobs
-        that have waited too long to start, and ends jobs that must end.
+        that have waited too long to start, reports overdue successes, and ends jobs that must end.
         """
         if self.killed is not None or self.heartbeat is None:
             return
@@ -215,6 +220,9 @@ class ChildHandle(ProcessHandle):
             overdue = self._pipe.reclaim()
             if overdue:
                 self.release(overdue)
+        if now >= self._done_checked_at + UNREPORTED_SECONDS:
+            self._done_checked_at = now
+            self._report_overdue_successes(self.heartbeat)
         # Isolated jobs and lent slots can keep the child from fetching. Like running jobs, they do not count as idle.
         if self.table.count(ISOLATED) or self.table.lent[0] or self.table.count(RUNNING):
             self._busy_at = now
@@ -225,6 +233,18 @@ class ChildHandle(ProcessHandle):
         # One signal makes the child look at all its jobs. Thousands would overflow its event loop's wake-up socket.
         if has_interruptions and self.killed is None:
             os.kill(self.pid, INTERRUPT_SIGNAL)
+
+    def _report_overdue_successes(self, heartbeat: Heartbeat) -> None:
+        """Report the jobs that were already DONE at the previous check, as when a later job holds the GIL.
+
+        The child still owns their entries, and the broker ignores its later report. One sighting proves nothing,
+        because the child can reuse an entry between the reads of its state and of its job.
+        """
+        done = map(self.table.read, self.table.indexes(DONE))
+        self._done_sightings = {job: self._done_sightings.get(job, 0) + 1 for job in done}
+        overdue = [Done(job.jid, job.token) for job, sightings in self._done_sightings.items() if sightings == 2]
+        if overdue:
+            heartbeat.report(Report(overdue, has_jobs=False))
 
     def release(self, indexes: list[int], delay: float = 0.0) -> None:
         """Return the fetched but unstarted jobs at the job table `indexes` to the broker, so that other workers run
@@ -277,7 +297,8 @@ class ChildHandle(ProcessHandle):
 
         `others` has an item for each live process with the same worker id: the id of its isolated job, or None.
         """
-        done = [Done(job.jid, job.token) for job in map(self.table.read, self.table.indexes(DONE))]
+        succeeded = map(self.table.read, self.table.indexes(DONE) + self.table.indexes(STREAMED))
+        done = [Done(job.jid, job.token) for job in succeeded]
         tail = self.tail.lines()
         # If several jobs were running, it is unknown which of them caused the crash.
         shared = cause.crash and len(running) > 1

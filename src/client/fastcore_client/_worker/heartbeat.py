@@ -42,7 +42,7 @@ class Report(Struct):
     last: bool = False
     """Whether this is the final report, sent after the child has exited."""
     has_jobs: bool = True
-    """Whether the child process still held jobs. If not, the supervisor may exit without delivering this report."""
+    """Whether the fate of jobs depends on this report. If not, the supervisor may exit without delivering it."""
     holds: list[str] | None = None
     """If not None, the broker requeues all of the worker's jobs but these."""
 

@@ -20,12 +20,13 @@ CAPACITY = 4096
 # Maximum concurrent jobs per process. The other half of the job table is left for finished jobs whose outcome the
 # broker has not yet acknowledged.
 SLOTS_MAX = CAPACITY // 2
-FREE, QUEUED, RUNNING, DONE, ENDED, ISOLATED, INTERRUPTED = range(7)
-"""The states of a job table entry. DONE and ENDED both mean that the job has finished but is not yet reported.
+FREE, QUEUED, RUNNING, DONE, STREAMED, ENDED, ISOLATED, INTERRUPTED = range(8)
+"""The states of a job table entry. DONE, STREAMED and ENDED mean that the job has finished but is not yet reported.
 
 DONE is a success without a result value, which the supervisor can report from the table alone if the child process
-crashes. ENDED is any other outcome. An ISOLATED job runs in another process, and the supervisor frees its entry. An
-INTERRUPTED job was ended by a shutdown, and the supervisor requeues it once the child's subprocesses are gone.
+crashes or is blocked. STREAMED is the same for a job whose stream the child has yet to end, so only a crash lets the
+supervisor report it. ENDED is any other outcome. An ISOLATED job runs in another process, and the supervisor frees its
+entry. An INTERRUPTED job was ended by a shutdown, and the supervisor requeues it once the child's subprocesses end.
 """
 
 # Layout of a job table entry: the fencing token, the job id and the task name. Each string has up to 255 bytes.
@@ -92,8 +93,9 @@ class JobTable:
         self.states[index] = QUEUED
 
     def read(self, index: int) -> Entry:
+        """Return an entry. If its owner is reusing it just now, the result can be a mixture of two jobs."""
         token, jid, jobtype = _ENTRY.unpack_from(self._entries, index * _ENTRY.size)
-        return Entry(index, jid.decode(), token, jobtype.decode("utf-8", "replace"))
+        return Entry(index, jid.decode("utf-8", "replace"), token, jobtype.decode("utf-8", "replace"))
 
     def interrupt(self, index: int, deadline: float, error: type[BaseException]) -> None:
         """Request that `error` be raised in the job with this index and deadline. A later job is not affected."""

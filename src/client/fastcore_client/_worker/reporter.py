@@ -19,7 +19,7 @@ from fastcore_client._shared.requests import to_json
 from fastcore_client._worker.critical_thread import critical_thread
 from fastcore_client._worker.inflight import InFlightJobs
 from fastcore_client._worker.job_log import JobLog
-from fastcore_client._worker.job_table import DONE, ENDED, FREE, QUEUED
+from fastcore_client._worker.job_table import DONE, ENDED, FREE, QUEUED, STREAMED
 from fastcore_client._worker.prefetch import Prefetch
 from fastcore_client.client import Client
 from fastcore_client.commands import FRAME_BYTES, from_json
@@ -69,22 +69,19 @@ class Reporter:
     def put(self, index: int, outcome: Outcome, seconds: float) -> None:
         """Queue an outcome for reporting. Thread-safe."""
         self.put_steps(outcome)
-        # If this process dies now, the supervisor can report a success without a result from the state DONE alone.
-        is_plain_success = type(outcome) is Done and outcome.result is None
-        self._states[index] = DONE if is_plain_success else ENDED
-        can_wait = is_plain_success and len(self._pending) < DEFERRED_MAX and self._can_report_later(index, outcome)
+        state = _state_after(outcome)
+        self._states[index] = state
+        can_wait = state == DONE and len(self._pending) < DEFERRED_MAX and self._can_report_later(index)
         self._pending.append((index, outcome, seconds))
         if not can_wait:
             self._is_urgent = True
         if self._waiting or (self._deferring and not can_wait):
             self._wake.set()
 
-    def _can_report_later(self, index: int, outcome: Outcome) -> bool:
-        """Return whether nothing waits for a job's success, neither in the broker nor at the end of its stream."""
+    def _can_report_later(self, index: int) -> bool:
+        """Return whether nothing in the broker waits for a job's success."""
         job = self._inflight.jobs[index]
-        if job is None or "report_later" not in job.custom:
-            return False
-        return (outcome.jid, outcome.token) not in streaming_contexts
+        return job is not None and "report_later" in job.custom
 
     def put_steps(self, outcome: Outcome) -> None:
         """Queue the finished steps that the attempt with this outcome has left unsent. Thread-safe."""
@@ -213,6 +210,13 @@ class Reporter:
             fields = {"job_id": job.jid, "trace_id": logformat.parse_trace_id(job.custom.get("traceparent"))}
             message = "%s %s: outcome reported after the lease ended: %s"
             log.warning(message, job.jobtype, job.jid, rejected[job.jid], extra={"fields": fields})
+
+
+def _state_after(outcome: Outcome) -> int:
+    """Return the state of a finished job's entry, which tells the supervisor whether it can report the job."""
+    if type(outcome) is not Done or outcome.result is not None:
+        return ENDED
+    return STREAMED if (outcome.jid, outcome.token) in streaming_contexts else DONE
 
 
 def _encode_report(finished: list[FinishedJob]) -> bytes:

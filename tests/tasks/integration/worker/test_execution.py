@@ -158,6 +158,20 @@ def test_long_job_does_not_delay_jobs_prefetched_with_it(broker: BrokerProcess, 
     assert worker.stop() == 0
 
 
+def test_supervisor_reports_a_success_that_the_child_cannot(
+    broker: BrokerProcess, start: Start, tmp_path: Path
+) -> None:
+    """Otherwise the lease would expire while a later job holds the GIL, and the finished job would run again."""
+    jobs.stall_reporter_until.enqueue(str(gate := tmp_path / "gate"))
+    before = "from fastcore_client._worker import child_handle; child_handle.UNREPORTED_SECONDS = 0.1"
+    worker = start(*SINGLE_PROCESS, before=before)
+    wait_until_empty(broker)
+    gate.touch()
+    assert worker.stop() == 0
+    assert worker.lines() == ["stalls"]
+    assert not [line for line in worker.log if "lease" in line]
+
+
 class TestTimeLimits:
     def test_lease_is_extended_while_timed_out_task_cleans_up(self, broker: BrokerProcess, start: Start) -> None:
         job = jobs.ignore_timeout.enqueue()
