@@ -66,6 +66,24 @@ def test_ten_publications_are_recovered_with_one_script_and_two_range_commands(
     assert names == ["EVALSHA", "XRANGE", "XRANGE"]
 
 
+@pytest.mark.parametrize("missed", [1, 2], ids=["small", "with a large one"])
+def test_redis_copies_a_large_publication_only_once_for_a_recovery(
+    server: RealtimeProcess, redis: RedisServer, missed: int
+) -> None:
+    channel = f"mixed-{missed}"
+    with server.connect() as subscriber, server.connect() as client:
+        epoch = subscriber.subscribe(channel, recoverable=True)["epoch"]
+        for data in DATA[0], "small":
+            server.api("publish", channel=channel, data=data)
+        with redis.client().monitor() as monitor:
+            result = client.subscribe(channel, recoverable=True, recover=True, offset=2 - missed, epoch=epoch)
+            redis.client().echo("end")
+            commands = itertools.takewhile("ECHO end".__ne__, (entry["command"] for entry in monitor.listen()))
+            names = [command.split()[0] for command in commands if f"{{:{channel}}}:history" in command]
+    assert len(result["publications"]) == missed
+    assert names == ["EVALSHA"] * missed + ["XRANGE"]
+
+
 @pytest.mark.parametrize("reverse", [False, True])
 def test_history_omits_expired_publications_that_redis_still_has(
     server: RealtimeProcess, redis: RedisServer, reverse: bool

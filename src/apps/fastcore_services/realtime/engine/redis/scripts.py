@@ -4,7 +4,7 @@ With the prefix `fastcore`, the channel `news` has the keys below. The hash tag 
 leading colon ensures that the tag is never empty.
 
     fastcore{:news}            Pub/Sub channel (PUBLISH, or SPUBLISH in a cluster)
-    fastcore{:news}:meta       hash: epoch, started, offset, replication_id; version, version_epoch
+    fastcore{:news}:meta       hash: epoch, started, offset, replication_id, large; version, version_epoch
     fastcore{:news}:history    stream: publications, with IDs of the form OFFSET-MILLISECONDS
     fastcore{:news}:key:K      position of the publication with the idempotency key K
     fastcore{:news}:present    hash: client ID to ClientInfo
@@ -12,6 +12,7 @@ leading colon ensures that the tag is never empty.
     fastcore{:news}:users      hash: number of present clients by user
 
 Each Pub/Sub message starts with a line that holds the offset, epoch and batching delay, as in `57 1f0a93c2 0`.
+The field `large` is the offset of the latest publication of more than LARGE_BYTES.
 """
 
 import hashlib
@@ -28,6 +29,8 @@ UNUSED_SECONDS = 60
 Workers renew it while the channel has subscribers. The TTL is short so that clients cannot fill Redis by subscribing to
 many channel names.
 """
+LARGE_BYTES = 2048
+"""A bounded read does not copy publications of more than this size; see READ."""
 SCHEDULE_SECONDS = 30 * 24 * 3600
 """How long Redis keeps the schedule of lifecycle events after its last use."""
 EPOCH_ENDED = b"epoch ended"
@@ -90,7 +93,7 @@ local function current_epoch(meta_key, history_key, new_epoch, id)
   local meta = redis.call('HMGET', meta_key, 'epoch', 'offset', 'replication_id')
   if meta[1] and (id == '' or meta[3] == id) then return meta[1], meta[2] end
   if new_epoch ~= '' then
-    redis.call('HSET', meta_key, 'epoch', new_epoch, 'started', now, 'offset', 0, 'replication_id', id)
+    redis.call('HSET', meta_key, 'epoch', new_epoch, 'started', now, 'offset', 0, 'replication_id', id, 'large', 0)
     redis.call('DEL', history_key)
   end
   return new_epoch, '0'
@@ -138,6 +141,7 @@ local function publish(meta, history, head)
     offset = string.format('%d', number)
     body = before .. offset .. after
     redis.call('XADD', history, 'MAXLEN', size, offset .. id_suffix, 'p', string.sub(body, 1, -{PUSH_TAIL + 1}))
+    if #body > {LARGE_BYTES} then redis.call('HSET', meta, 'large', offset) end
     if number % 16 == 0 then trim_expired(history, ttl) end -- This only frees memory, because readers trim too.
     redis.call('PEXPIRE', history, ttl)
   end
@@ -169,6 +173,7 @@ return positions
 #   command, first, last: XRANGE or XREVRANGE, and the range of offsets to read.
 #   limit, max_bytes: Reading stops once this many publications or bytes have been read.
 #   is_bounded: 1 to return nil instead of a page that reaches `max_bytes`, which its last publication can far exceed.
+#     It does so at once if the range may have a large publication, because Redis would copy that in vain.
 #   detects_rollbacks: 1 to start a new epoch after a Redis restart or failover.
 READ = _script(
     _EPOCHS
@@ -177,6 +182,10 @@ local new_epoch, ttl, command, first, last, limit, max_bytes, is_bounded, detect
 local epoch, offset = current_epoch(KEYS[1], KEYS[2], new_epoch, detects_rollbacks == '1' and replication_id() or '')
 if epoch == '' then return {'0', '', {}, '0'} end
 if new_epoch ~= '' then keep_for(KEYS[1], UNUSED_MS) end
+if is_bounded == '1' and limit ~= '0' then
+  local oldest = command == 'XRANGE' and tonumber(first) or 1
+  if tonumber(redis.call('HGET', KEYS[1], 'large') or 0) >= oldest then return nil end
+end
 -- Reads publications that have not expired. Usually none has, and one command suffices.
 local function read_batch(count)
   local batch = redis.call(command, KEYS[2], first, last, 'COUNT', count)
