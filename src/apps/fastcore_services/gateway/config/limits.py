@@ -42,8 +42,8 @@ Names = Annotated[tuple[str, ...], Listed, Field(max_length=LIMITS_MAX)]
 
 DAY_MS = 86_400_000
 USE_A_QUOTA = (
-    "give the plan a `quota` instead, such as `quota: 10000/month`, which is counted in the store; `fastcore gateway "
-    "import` copies the usage that version 0.1 has counted"
+    "to count per consumer, give the plan a `quota` instead, such as `quota: 10000/month`, which is counted in the "
+    "store; `fastcore gateway import` copies the usage that version 0.1 has counted"
 )
 
 
