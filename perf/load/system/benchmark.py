@@ -8,7 +8,8 @@ The application is the example in deploy/compose, which the game day also runs. 
   cached page  Three read one of 20 products of 16 KB, which the proxy caches.
   job          One stores an order and enqueues a job, which publishes to a channel and updates the order. The visit
                lasts until a WebSocket subscriber has the publication.
-  stream       One enqueues a job that writes three lines, and one reads them as server-sent events.
+  stream       One enqueues a job that writes three lines, and one reads them as server-sent events. Both sides
+               send the lines in one batch.
 
 Both sides have one proxy worker without an access log, gunicorn with 16 threads, and two job processes. fastcore runs
 under `fastcore up --production`, and syncs every job and key before it replies. Redis does so in `stack-synced`, and
@@ -120,7 +121,8 @@ def compare(sides: Sequence[Stack], rates: Sequence[float], seconds: float, pair
     raw["memory"] = memory
     for name, parts in memory.items():
         print_parts(f"{name}, MB", [{part: size / 2**20 for part, size in parts.items()}])
-    rows += compare_memory(peers[0], memory[ours], memory[peers[0]])
+    for peer in peers:
+        rows += compare_memory(peer, memory[ours], memory[peer])
     print(loadlib.HEADER, *rows, sep="\n")
     versions = {name: version(name) for name in ("celery", "gunicorn")}
     versions["centrifugo"] = loadlib.version(str(stacks.CENTRIFUGO), "version")

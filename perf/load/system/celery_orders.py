@@ -15,6 +15,7 @@ from celery import Celery
 DAY = 86_400
 REDIS_URL = os.environ["REDIS_URL"]
 PUBLISH_URL = f"{os.environ['CENTRIFUGO_URL']}/api/publish"
+BATCH_URL = f"{os.environ['CENTRIFUGO_URL']}/api/batch"
 PUBLISH_HEADERS = {"X-API-Key": os.environ["CENTRIFUGO_API_KEY"], "Content-Type": "application/json"}
 
 store = redis.Redis.from_url(REDIS_URL, decode_responses=True, socket_timeout=5)
@@ -35,9 +36,10 @@ def ship(number: int) -> None:
 
 @jobs.task(name="write_invoice", ignore_result=False)  # type: ignore[untyped-decorator]
 def write_invoice(number: int) -> None:
-    for line in (f"Invoice {number}", "One fine product", "Thank you"):
-        body = {"channel": f"invoice-{number}", "data": line}
-        stream_connections.request("POST", PUBLISH_URL, body=json.dumps(body).encode())
+    """Publish the lines with one request, because fastcore's job also sends them together."""
+    lines = f"Invoice {number}", "One fine product", "Thank you"
+    commands = [{"publish": {"channel": f"invoice-{number}", "data": line}} for line in lines]
+    stream_connections.request("POST", BATCH_URL, body=json.dumps({"commands": commands}).encode())
 
 
 def sign(**claims: object) -> str:
