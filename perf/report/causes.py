@@ -7,7 +7,6 @@ NOT_PROFILED = "not profiled"
 CAUSES = {
     # The whole system.
     r"^\d+ requests/s, .*CPU ms per second": "the broker and the periodic work run Python, where Redis and nginx run C",
-    r"^\d+ requests/s, stream ": "a job sends its stream in batches, 40 ms apart",
     r"^\d+ requests/s, .*p99 in ms": NOT_PROFILED,
     r"^memory, .*peer: stack": "each of the four servers is a Python process",
     # The gateway.
@@ -25,7 +24,7 @@ CAUSES = {
     r"^enqueue, sequential.*CPU-second": "the broker makes 73 Python calls for a put, of which none stands out",
     r"^an enqueue every 20 ms.*peer: celery\)": "fastcore syncs before it replies, and this Redis does not",
     r"^single enqueues": "each job passes the broker (240 of 530 µs), which pgqueuer does not have",
-    r"^idle, all processes \(default River": "the broker polls for transactional jobs, and sends heartbeats",
+    r"^idle, all processes \(peer: default River": "the broker polls for transactional jobs, and sends heartbeats",
     r"^transactional enqueue": "a job is validated in SQL, and written to the inbox before its queue",
     # The real-time server.
     r"on Redis \(peer: Centrifugo\), Redis's CPU": "each script also runs INFO, a tenth of it, to detect lost writes",

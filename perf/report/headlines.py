@@ -28,10 +28,14 @@ HEADLINES = {
         "empty jobs in a Python worker": r"^execute.* tasks/s",
         "enqueues on PostgreSQL": r"^single enqueues",
         "completed jobs on PostgreSQL": r"^jobs completed, one",
+        "200 jobs a second on PostgreSQL": r"^200 jobs a second .*CPU time per job",
     },
     "Real-time": {
         "one message to thousands of clients": r"^one message to",
         "bursts of 16 messages": r"^16 messages to",
+        "fan-out": r"^fan-out to .*Centrifugo",
+        "connects on Redis": r"^connect and subscribe, on Redis .*the server's",
+        "publications on Redis": r"^publish, 32 at a time, on Redis .*the server's",
     },
     "KV": {
         "GET": r"^GET, no pipelines",

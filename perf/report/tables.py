@@ -13,7 +13,7 @@ COLUMNS = ("what", "ours", "peer", "ratio", "range of the pairs", "pairs", "resu
 MARKS = ("<!-- results: written by `python -m perf.run --docs` -->", "<!-- end of results -->")
 POINTS_MAX = 8
 VERSION = re.compile(r"\d+(\.\d+)+")
-ALWAYS_SHOWN = re.compile(r"\(peer: (celery|haproxy-headers|system-nginx)\b")
+ALWAYS_SHOWN = re.compile(r"\(peer: (celery|haproxy-headers|system-nginx|stack-\w+|\w+ River)\b")
 """The peers whose rows appear beside the strongest one's: they do the same work as fastcore, or are what users have."""
 KIND_LABELS = {"baseline": "no peer: own baseline", "control": "control"}
 

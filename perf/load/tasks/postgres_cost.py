@@ -241,7 +241,7 @@ def compare(runs: dict[str, list[dict[str, Results]]]) -> Iterator[Row]:
             our_values = [run[scenario][unit] for run in runs[ours]]
             for peer in rivals:
                 peer_values = [run[scenario][unit] for run in runs[peer]]
-                what = f"{TITLES[scenario]} ({peer})"  # With "peer:", the documentation would show only one of them.
+                what = f"{TITLES[scenario]} (peer: {peer})"
                 yield loadlib.row(what, unit, our_values, peer_values, less_is_better=True)
 
 
