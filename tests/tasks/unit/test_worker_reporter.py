@@ -62,6 +62,12 @@ def test_outcome_that_cannot_wait_ends_the_pause(worker: Worker, outcome: Outcom
     assert worker.next_report() == {"deferred", "a"}
 
 
+def test_outcomes_with_the_same_id_are_reported_separately(worker: Worker) -> None:
+    """The reply names a rejected outcome only by its id, so the stale one would count against the other."""
+    worker.end(Done("deferred", 2), report_later=False)
+    assert [worker.next_report(), worker.next_report()] == [{"deferred"}, {"deferred"}]
+
+
 def test_job_with_a_stream_ends_the_pause(worker: Worker, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(streaming_contexts, ("a", 1), Mock())
     worker.end(Done("a", 1))

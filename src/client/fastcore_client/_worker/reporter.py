@@ -148,9 +148,11 @@ class Reporter:
     def _send(self, finished: list[FinishedJob]) -> None:
         """Report outcomes, retrying indefinitely while the broker is unreachable."""
         report = _encode_report(finished)
-        reply = None  # Without a reply, the report is too large and is sent in two halves.
+        # The reply names a rejected outcome only by its job id, so two attempts with one id must not share a report.
+        has_distinct_ids = len({outcome.jid for _, outcome, _ in finished}) == len(finished)
+        reply = None  # Without a reply, the report is sent in two halves.
         try:
-            if len(report) <= FRAME_BYTES or len(finished) == 1:
+            if (len(report) <= FRAME_BYTES and has_distinct_ids) or len(finished) == 1:
                 reply = self._call_with_retry(report)
         except TooLargeError as error:
             if len(finished) == 1:

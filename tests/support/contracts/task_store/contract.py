@@ -266,6 +266,16 @@ class Lifecycle(Contract):
         assert {jid: error.code for jid, error in refused.items()} == {"f": "STALE"}
         assert harness.counts() == {"ready": 2, "retries": 1, "leased": 1}
 
+    @pytest.mark.parametrize("step", [1, -1], ids=["stale first", "stale last"])
+    def test_stale_outcome_does_not_hide_that_of_the_current_lease(self, harness: StoreHarness, step: int) -> None:
+        harness.push("a")
+        stale = (harness.fetch() or {})["custom"]["fencing_token"]
+        harness.release("a")
+        current = (harness.fetch() or {})["custom"]["fencing_token"]
+        report = Report([Done("a", stale), Done("a", current)][::step], [], [])
+        harness.store.report(harness.worker, report, harness.now)
+        assert harness.counts() == {}
+
     def test_job_fetched_after_a_heartbeat_timeout_is_still_requeued_when_its_worker_disconnects(
         self, harness: StoreHarness
     ) -> None:

@@ -461,7 +461,9 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
             self._sessions.touch(worker, now)
         outcome_by_jid: dict[str, JobReport] = {}
         for outcome in report.outcomes():
-            outcome_by_jid.setdefault(outcome.jid, outcome)
+            other = outcome_by_jid.setdefault(outcome.jid, outcome)
+            if (outcome.token or 0) > (other.token or 0):  # Only the later lease of a job can still be held.
+                outcome_by_jid[outcome.jid] = outcome
         # A job that has succeeded needs no lookup if this broker still has the row from its claim.
         cached: dict[str, JobRow] = {}
         for jid, outcome in outcome_by_jid.items():
