@@ -1,5 +1,6 @@
 /* Tests of fan-out delivery, replies, pings, write timeouts, closing and overruns. */
 #include <malloc.h>
+#include <sys/resource.h>
 
 #include "fanout_test.h"
 #include "test/support/stall_free_clock.h"
@@ -384,9 +385,19 @@ static void test_publications_from_before_a_client_resubscribed_are_neither_deli
     teardown(&p, 1);
 }
 
+/* A login shell's soft limit is 1,024. */
+static void raise_file_limit(void)
+{
+    struct rlimit limit;
+    CHECK(getrlimit(RLIMIT_NOFILE, &limit) == 0);
+    limit.rlim_cur = limit.rlim_max;
+    CHECK(setrlimit(RLIMIT_NOFILE, &limit) == 0);
+}
+
 static void test_server_queues_at_most_one_frame_for_a_subscriber_that_does_not_read(void)
 {
     enum { CLIENTS = 1000 };
+    raise_file_limit();
     setup(64 << 20);
     peer *peers = calloc(CLIENTS, sizeof *peers);
     char name[16];
