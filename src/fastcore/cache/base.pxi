@@ -443,7 +443,7 @@ cdef class Cache:
     def currsize(self):
         """The current total size of all items."""
         self.purge_expired()
-        if not self.t.sized:
+        if not self.t.sized or self.t.used == 0:
             return self.t.used
         return self.t.current if self.fractional else int(self.t.current)
 
