@@ -74,6 +74,7 @@ def mutated_yaml(draw: st.DrawFn) -> str:
 @example("a: 'it''s'\n")
 @example("\ufeffa: 1\n")
 @example("a:\tb\n")
+@example("a: &b:c\n")
 @example("%YAML 1.1\n---\na: yes\n")
 @example("a: 1\r\nb: 2\r\n")
 @example("a: \x85b\n")

@@ -100,6 +100,8 @@ _NULL = re.compile(r"~|null|Null|NULL|")
 _BOOL = re.compile(r"true|True|TRUE|false|False|FALSE")
 _INT = re.compile(r"[-+]?[0-9]+|0o[0-7]+|0x[0-9a-fA-F]+")
 _FLOAT = re.compile(r"[-+]?(\.[0-9]+|[0-9]+(\.[0-9]*)?)([eE][-+]?[0-9]+)?")
+# libyaml ends the name of an anchor or alias at these characters, but YAML 1.2 does not (section 6.9.2).
+_AMBIGUOUS_ANCHOR = re.compile(r"(?<![^\s\[{,])[&*][\w-]+[:?%@`]")
 _DIGITS_MAX = 400  # Numbers with more characters than this are kept as strings, because int() takes quadratic time.
 
 
@@ -335,6 +337,8 @@ def parse(text: str, file: str, bounds: Bounds = Bounds()) -> Document:
             Problem((), f"the file must not be larger than {bounds.file_bytes} bytes", Position(file, 1, 1))
         )
         return document
+    if _AMBIGUOUS_ANCHOR.search(text):
+        return _parse_in_python(text, file, bounds)
     # Try the fast C parser first. After any error, parse again in Python, whose result decides.
     with contextlib.suppress(_FatalParseError, YAMLError, ValueError):
         _Reader(document, bounds).read(YAML(typ="safe", pure=False).parse(text))
