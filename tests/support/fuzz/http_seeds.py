@@ -60,7 +60,7 @@ def _bodies(letter: str, path: str, body: str, fields: tuple[str, ...]) -> Itera
 def _connections(letter: str, path: str, body: str, fields: tuple[str, ...]) -> Iterator[Seed]:
     posted = request(path, *fields, body=body)
     yield steps(letter, posted, action=REPEAT), b"1.1 20"
-    yield steps(letter, posted) + steps(letter, posted, action=FIN), b"1.1 20"
+    yield steps(letter, posted, action=FIN) + steps(letter.upper(), posted), b"1.1 20"
     yield steps(letter, "\r\n" + request(path, *fields, "Connection: close", body=body) + "\r\n"), b"1.1 20"
     yield steps(letter, request(f"http://[::1]:80{path}?", *fields, body=body)), b"1.1 20"
     for connection in ("keep-alive", "close, TE"):
