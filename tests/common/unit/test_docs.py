@@ -48,6 +48,7 @@ def test_yaml_example_is_a_valid_config(
 ) -> None:
     monkeypatch.chdir(tmp_path)
     write_files(tmp_path, text)
+    text = text.replace("/var/lib/", f"{tmp_path}/")  # Only root could create the directories there.
     has_routes = re.search(r"^routes:", text, re.MULTILINE)  # Another service's guide may show the gateway's part.
     service = document.parent.name if document.parent.name in MODELS and not has_routes else "gateway"
     config = importlib.import_module(f"fastcore_services.{service}.config")

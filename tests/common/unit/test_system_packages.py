@@ -38,9 +38,15 @@ class Machine:
     def has_changed(self) -> bool:
         return self._calls.read_text() != "-n true\n"
 
-    def run(self, stdin: int, stderr: int, **variables: str) -> subprocess.CompletedProcess[bytes]:
+    def install_node(self, version: str) -> None:
+        fake_version = f"Object.defineProperty(process.versions, 'node', {{value: '{version}'}})"
+        (self._tools / "node").write_text(f'#!/bin/sh\nexec {shutil.which("node")} -e "{fake_version}; $2"\n')
+        (self._tools / "node").chmod(0o755)
+        (self._tools / "npm").symlink_to("node")
+
+    def run(self, stdin: int, stderr: int, group: str = "dev", **variables: str) -> subprocess.CompletedProcess[bytes]:
         environment = {"PATH": f"{self._tools}:{os.defpath}", "PKG_CONFIG": "false", "PYTHON": "false", **variables}
-        command = [self._tools / "system-packages", "dev"]
+        command = [self._tools / "system-packages", group]
         return subprocess.run(command, stdin=stdin, stderr=stderr, env=environment, timeout=SECONDS)
 
     def run_on_terminal(self, typed: str, stderr: int | None = None, **variables: str) -> tuple[int, str]:
@@ -48,7 +54,7 @@ class Machine:
         keyboard, terminal = pty.openpty()
         try:
             os.write(keyboard, typed.encode())
-            status = self.run(terminal, stderr or terminal, **variables).returncode
+            status = self.run(terminal, stderr or terminal, "dev", **variables).returncode
             os.write(terminal, b"\0")  # This marks the end of the output.
             shown = b""
             while not shown.endswith(b"\0"):
@@ -90,3 +96,10 @@ def test_ci_is_not_asked_even_on_a_terminal(machine: Machine) -> None:
 def test_nothing_is_asked_without_a_terminal(machine: Machine) -> None:
     result = machine.run(subprocess.DEVNULL, subprocess.PIPE)
     assert result.returncode == 0 and QUESTION.encode() not in result.stderr and machine.has_installed
+
+
+@pytest.mark.parametrize(("version", "status"), [("18.20.4", 1), ("26.0.0", 0)])
+def test_old_node_is_refused_before_any_test_runs(machine: Machine, version: str, status: int) -> None:
+    machine.install_node(version)
+    result = machine.run(subprocess.DEVNULL, subprocess.PIPE, "test")
+    assert (result.returncode, b"need Node.js 26 or newer" in result.stderr) == (status, bool(status))

@@ -2,7 +2,7 @@
 
 import json
 import lzma
-import subprocess
+import shutil
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
@@ -41,7 +41,7 @@ def server(shared_server: PostgresServer, monkeypatch: pytest.MonkeyPatch) -> Po
 
 @pytest.fixture
 def directory(tmp_path: Path) -> Path:
-    subprocess.run(["tar", "-xf", DATA / "directory.tar.xz", "--no-same-owner", "-C", tmp_path], check=True)
+    shutil.unpack_archive(DATA / "directory.tar.xz", tmp_path)
     return tmp_path
 
 
