@@ -20,9 +20,9 @@ from fastcore_services.gateway.consumers.documents import ConsumerChange, NewCon
 from fastcore_services.gateway.consumers.editor import ConsumerEditor
 from fastcore_services.gateway.legacy import quotas
 from fastcore_services.gateway.legacy import usage as legacy_usage
-from fastcore_services.gateway.store import backup, consumers, journal, revocations, usage
+from fastcore_services.gateway.store import backup, consumers, journal, revocations, usage, versions
 from fastcore_services.gateway.store.opening import open_database
-from fastcore_services.gateway.store.records import Consumer
+from fastcore_services.gateway.store.records import Consumer, Version
 from tests.gateway.support import legacy_state
 from tests.gateway.support.process import Gateway
 from tests.gateway.support.store_fleet import call, new_database, status_with
@@ -262,6 +262,18 @@ def test_revoked_subject_keeps_blocking_the_keys_that_it_got_before_the_upgrade(
     assert statuses(gateway, "acme-key", "acme-spare", "hobby-key") == [401, 401, 200]
     assert call(gateway, "POST", "/consumers/acme/keys", {"key": "acme-key-after-the-upgrade"})[0] == 201
     eventually(lambda: status_with(gateway, "acme-key-after-the-upgrade") == 200)
+
+
+def test_revocation_covers_later_keys_of_a_provider_that_only_the_store_has(store: Store) -> None:
+    mark = tag("sub", "partners", "acme").hex()
+    with (store.directory / "first/state/revocations").open("a") as file:
+        print(json.dumps({"mark": mark, "at": 1, "until": legacy_state.UNTIL}), file=file)
+    document = {"auth": {"providers": {"partners": {"api_keys": {"consumers": True}}}}}
+    with store.database.writing() as session:
+        versions.add(session, Version(1, json.dumps(document)), ["free", "paid", "metered"], "test", "upload")
+    assert store.run_import("first") == 0
+    [revocation] = (each for each in revocations.page(store.database, "", 100) if each.mark == mark)
+    assert revocation.revoked >= max(key.created for key in store.consumers()["acme"].keys)
 
 
 @pytest.mark.full

@@ -6,6 +6,7 @@ wins, and otherwise the store does.
 """
 
 import itertools
+import json
 import time
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable
@@ -51,7 +52,8 @@ def copy_access(database: Database, state: OldState, newest: Newest, settings: G
     The plans in `settings` apply unless the store has a configuration.
     """
     outcome = Outcome(skipped=list(state.skipped))
-    _copy_revocations(database, _cover_later_keys(state.revocations, newest, settings.auth.providers), outcome)
+    providers = {*settings.auth.providers, *_stored_providers(database)}
+    _copy_revocations(database, _cover_later_keys(state.revocations, newest, providers), outcome)
     by_owner = defaultdict(list)
     for text, record in newest.values():
         # A replica can have a key before it has the key's consumer.
@@ -63,6 +65,13 @@ def copy_access(database: Database, state: OldState, newest: Newest, settings: G
             entries = [entry for name in names for entry in by_owner[name]]
             _Merge(session, entries, settings.plans, outcome).run()
     return outcome
+
+
+def _stored_providers(database: Database) -> Iterable[str]:
+    """Return the names of the auth providers in the store's current configuration."""
+    document = versions.latest(database).document
+    auth = json.loads(document or "{}").get("auth", {})
+    return auth.get("providers") or ()
 
 
 def _cover_later_keys(found: list[Revocation], newest: Newest, providers: Iterable[str]) -> list[Revocation]:
