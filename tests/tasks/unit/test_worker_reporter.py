@@ -2,6 +2,7 @@
 
 import json
 import queue
+import threading
 from collections.abc import Iterator
 from unittest.mock import Mock
 
@@ -10,7 +11,7 @@ from msgspec import Raw
 
 from fastcore_client._worker import reporter
 from fastcore_client._worker.inflight import InFlightJobs
-from fastcore_client._worker.job_table import JobTable
+from fastcore_client._worker.job_table import DONE, STREAMED, JobTable
 from fastcore_client._worker.prefetch import Prefetch
 from fastcore_client.context import streaming_contexts
 from fastcore_client.outcome import Done, Failed, Outcome
@@ -23,7 +24,8 @@ class Worker:
 
     def __init__(self) -> None:
         self._reports: queue.SimpleQueue[set[str]] = queue.SimpleQueue()
-        self._inflight = InFlightJobs(JobTable(), Mock(), 1, Mock())
+        self.table = JobTable()
+        self._inflight = InFlightJobs(self.table, Mock(), 1, Mock())
         self.reporter = reporter.Reporter(Mock(call=self._record), self._inflight, Prefetch(1), Mock())
 
     def _record(self, command: str, report: bytes) -> bytes:
@@ -72,6 +74,16 @@ def test_job_with_a_stream_ends_the_pause(worker: Worker, monkeypatch: pytest.Mo
     monkeypatch.setitem(streaming_contexts, ("a", 1), Mock())
     worker.end(Done("a", 1))
     assert worker.next_report() == {"deferred", "a"}
+
+
+def test_supervisor_is_not_offered_a_job_whose_stream_is_open(worker: Worker, monkeypatch: pytest.MonkeyPatch) -> None:
+    """It reports the entries that stay DONE. The child's own report would then be rejected, and the stream not end."""
+    sending = threading.Event()
+    monkeypatch.setattr(worker.reporter, "_send", lambda finished: sending.wait(SECONDS))
+    monkeypatch.setitem(streaming_contexts, ("a", 1), Mock())
+    worker.end(Done("a", 1))
+    assert (worker.table.count(DONE), worker.table.count(STREAMED)) == (1, 1)
+    sending.set()
 
 
 def test_successes_share_a_report_until_it_is_full(worker: Worker) -> None:
