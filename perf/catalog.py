@@ -223,7 +223,7 @@ SUITE = {
     "skiplist": "",
     "parser": "",
 }
-"""The options of each benchmark in a complete run, which must take less than 90 minutes on two cores."""
+"""The options of each benchmark in a complete run, which takes about two hours on two cores."""
 
 
 def group_results(results: Iterable[Result]) -> dict[Benchmark, list[Result]]:

@@ -12,7 +12,9 @@ CAUSES = {
     # The gateway.
     r"^99 bytes, [\d,]+ requests/s": NOT_PROFILED,
     r"^99 bytes, 1,000 connections": NOT_PROFILED,
-    r"^TLS, full handshakes.*peer: nginx": "OpenSSL takes 67%, and nginx's 3.6 is faster than the system's 3.0",
+    r"^TLS, full handshakes.*peer: nginx": "OpenSSL takes 67%; not profiled further",
+    r"^static file of 1 MB": NOT_PROFILED,
+    r"^forward auth": NOT_PROFILED,
     r"^HTTP/2 .*bearer token.*peer: haproxy-headers": NOT_PROFILED,
     r"^(HTTP/2|unary gRPC) .*peer: haproxy\)": "only fastcore adds eight headers; compare haproxy-headers",
     r"^JWT \(HS256\), a new token": "verification takes 30% of a token's first request, half of it in CPython",
@@ -20,11 +22,13 @@ CAUSES = {
     # The task queue.
     r"^put, 1 connection": "the broker makes 73 Python calls for a put, and hands the sync to a thread",
     r"^fetch and acknowledge, 1 connection": "two syncs against one, because beanstalkd does not log a reservation",
+    r"^fetch and acknowledge, 64 connections": "fastcore also logs each lease; not profiled further",
     r"^idle worker, push to delivery": "fastcore also syncs the lease before it delivers; not profiled further",
     r"^enqueue, sequential.*CPU-second": "the broker makes 73 Python calls for a put, of which none stands out",
     r"^an enqueue every 20 ms.*peer: celery\)": "fastcore syncs before it replies, and this Redis does not",
     r"^single enqueues": "each job passes the broker (240 of 530 µs), which pgqueuer does not have",
     r"^idle, all processes \(peer: default River": "the broker polls for transactional jobs, and sends heartbeats",
+    r"^200 jobs a second .*until the start, p99": NOT_PROFILED,
     r"^transactional enqueue": "a job is validated in SQL, and written to the inbox before its queue",
     # The real-time server.
     r"on Redis \(peer: Centrifugo\), Redis's CPU": "each script also runs INFO, a tenth of it, to detect lost writes",
@@ -39,7 +43,7 @@ CAUSES = {
     r"^allkeys-.*% hits": NOT_PROFILED,
     # The toolkit.
     r"^get, present": "copying blocks from the kernel takes 17%, and replacing cached ones 13%; LMDB maps its file",
-    r"^(LRU|TTL) hit by \[\] \(peer: dict": "a dict keeps neither an order of use nor times of expiry",
+    r"^(LRU|TTL) (hit|miss) by .*\(peer: dict": "a dict keeps neither an order of use nor times of expiry",
     r"^look up \(peer: SortedDict": "SortedDict looks a key up in a hash table, and a skip list searches for it",
     r"^iterate \(peer: SortedDict": NOT_PROFILED,
     r"peer: picohttpparser": NOT_PROFILED,
