@@ -17,7 +17,6 @@ HEALTHY_STATS = {
     "full": 0,
     "disk_free": 0,
     "disk_reserved": 0,
-    "log_bytes": 0,
     "snapshot_error": 0,
     "bytes": 100,
     "memory_max": 1000,

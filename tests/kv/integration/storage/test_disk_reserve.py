@@ -211,6 +211,7 @@ def test_disk_is_reported_before_it_is_full(stack: contextlib.ExitStack, tmp_pat
     node.wait_for_line("MB of the disk free")
     names = (f"key:{number}" for number in itertools.count())
     while "disk is nearly full" not in str(node.get("/conditions")):
+        assert not store.is_reported_full(), "writes are refused without a warning"
         assert node.get("/status")["keys"] * len(VALUE) < 24 * MB
         store.send(("SET", key, VALUE) for key in itertools.islice(names, PIPELINE_LENGTH))
     eventually(lambda: not store.is_reported_full(), "the disk is not full yet")

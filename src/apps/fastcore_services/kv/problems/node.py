@@ -60,9 +60,8 @@ def observe_storage(stats: Stats, directory: str) -> Iterator[Observation]:
 
 
 def _is_reserve_nearly_reached(stats: Stats) -> bool:
-    """Return whether the disk is nearly full even without the log, which the next snapshot frees."""
-    reserved = stats["disk_reserved"] - stats["log_bytes"]
-    return reserved > NEARLY_FULL * (stats["disk_free"] + stats["log_bytes"])
+    """Return whether writes will soon be refused. The log counts, because a snapshot does not free added data."""
+    return stats["disk_reserved"] > NEARLY_FULL * stats["disk_free"]
 
 
 def observe_memory(stats: Stats, limit: str, recent_refusals: int) -> Iterator[Observation]:
