@@ -22,7 +22,8 @@ from fastcore_client._shared.replies import PENDING, ProtocolError, ReplyReader
 from fastcore_client._shared.requests import check_long_request
 from fastcore_client.errors import AuthenticationError, RejectedError, UnavailableError
 
-CHUNK = 1 << 18
+# Each recv() allocates this many bytes. From 128 KB, glibc may map and unmap them, which makes a call a third dearer.
+CHUNK = 1 << 16
 # Maximum unsent bytes in the kernel's socket buffer. A small buffer makes send() follow the real upload speed, so that
 # a slow upload is not mistaken for a broker that does not reply.
 UNSENT_MAX = 1 << 15
