@@ -28,7 +28,7 @@ CAUSES = {
     r"^an enqueue every 20 ms.*peer: celery\)": "fastcore syncs before it replies, and this Redis does not",
     r"^single enqueues": "each job passes the broker (240 of 530 µs), which pgqueuer does not have",
     r"^idle, all processes \(peer: default River": "the broker polls for transactional jobs, and sends heartbeats",
-    r"^200 jobs a second .*until the start, p99": NOT_PROFILED,
+    r"^200 jobs a second .*until the start, p99": "a job that misses a waiting worker takes a second commit",
     r"^transactional enqueue": "a job is validated in SQL, and written to the inbox before its queue",
     # The real-time server.
     r"on Redis \(peer: Centrifugo\), Redis's CPU": "each script also runs INFO, a tenth of it, to detect lost writes",
