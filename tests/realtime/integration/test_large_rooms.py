@@ -15,7 +15,8 @@ from tests.realtime.support.process import ALLOWED, KEY, Client, RealtimeProcess
 from tests.support.redis_server import RedisServer
 from tests.support.waiting import eventually
 
-CHAT = ALLOWED.replace("history_size: 1000, history_ttl: 5m", "history_size: 300, history_ttl: 10m")
+# The history must outlast the longest test, which takes a quarter of an hour under sanitizers.
+CHAT = ALLOWED.replace("history_size: 1000, history_ttl: 5m", "history_size: 300, history_ttl: 2h")
 SETTINGS = f"""anonymous: true
 channels: {{{CHAT}}}
 namespaces: {{job: {{history_size: 9, history_ttl: 5s, history_meta_ttl: 2m}}}}

@@ -63,5 +63,5 @@ def test_script_without_a_job_writes_named_streams_and_publishes(up: Up) -> None
 
 def test_readme_quotes_the_guides_example() -> None:
     readme = (ROOT / "README.md").read_text()
-    [(job, view)] = re.findall(r"realtime/streams.md.*?```python\n(.*?)```\n.*?`(.*?)`", readme, re.DOTALL)
+    [(view, job)] = re.findall(r"realtime/streams.md[^\n]*`(.*?)`:\n\n```python\n(.*?)```", readme, re.DOTALL)
     assert job in FILES["answers.py"] and view in FILES["answers.py"]
