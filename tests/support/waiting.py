@@ -5,11 +5,13 @@ import time
 from collections.abc import Callable
 from typing import Any
 
+from tests.support.sanitizers.environment import SLOWDOWN
+
 SECONDS = 20.0
 """How long a test waits for an event before it fails. This detects hangs; it is not a performance requirement."""
 
 
-def eventually(check: Callable[[], Any], what: str = "", seconds: float = SECONDS) -> Any:
+def eventually(check: Callable[[], Any], what: str = "", seconds: float = SLOWDOWN * SECONDS) -> Any:
     """Poll `check` and return its first true value. Use it for state that has no event to wait for, such as metrics.
 
     Raises:

@@ -4,14 +4,18 @@ import subprocess
 import sys
 import sysconfig
 from pathlib import Path
-
-import pytest
+from typing import TYPE_CHECKING
 
 from tests.support.processes import ROOT
+
+if TYPE_CHECKING:  # Programs that the tests start import this module too, and pytest would slow them down.
+    import pytest
 
 BUILD = ROOT / "build/asan"
 ASAN = "tests.support.sanitizers.plugin" in sys.modules
 """Whether the tests run under `make test-asan`, where the memory usage of a server means little."""
+SLOWDOWN = 5 if ASAN else 1
+"""The factor by which time limits grow, because sanitized processes are slower."""
 
 
 def sanitized_environment(reports: Path) -> dict[str, str]:

@@ -7,9 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.sanitizers.environment import sanitized_environment, take_reports
-
-SLOWDOWN = 5
+from tests.support.sanitizers.environment import SLOWDOWN, sanitized_environment, take_reports
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
