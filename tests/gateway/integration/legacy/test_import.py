@@ -235,15 +235,15 @@ def test_gateway_serves_only_once_it_has_imported_its_state_directory(
     legacy_state.extract(tmp_path)
     file = tmp_path / "first/state/revocations"
     file.rename(tmp_path / "revocations")
-    file.mkdir()  # Even root cannot read this.
+    file.symlink_to(tmp_path)  # Even root cannot read a directory.
     gateway = start_gateway(SETTINGS, state=file.parent, ready=False)
     gateway.wait_log("must be imported first")
     status, readiness = gateway.get("/readyz")
     assert status == 503 and f"cannot read {file}" in str(readiness)
     assert status_with(gateway, "hobby-leaked") == 503
 
-    file.rmdir()
-    (tmp_path / "revocations").rename(file)
+    # This must be one step: without the file, the gateway would conclude that nothing has been revoked.
+    (tmp_path / "revocations").replace(file)
     eventually(lambda: gateway.get("/readyz")[0] == 200)
     assert statuses(gateway, "acme-key", "hobby-key") == [200, 200]
     assert statuses(gateway, "acme-revoked", "former-key", "hobby-leaked") == [401, 401, 401]
