@@ -41,7 +41,7 @@ def sanitized_environment(reports: Path) -> dict[str, str]:
     }
 
 
-def expect_segfaults(monkeypatch: pytest.MonkeyPatch) -> None:
+def expect_segfaults(monkeypatch: "pytest.MonkeyPatch") -> None:
     """Let SIGSEGV kill the processes that this test starts from now on. ASan would report it, and exit with status 1."""
     monkeypatch.setenv("ASAN_OPTIONS", "handle_segv=0", prepend=":")
 
