@@ -99,16 +99,16 @@ test: lint ## lint, all C tests and the fuzz corpus under sanitizers, Python uni
 	FASTCORE_SHORT=1 $(PYTEST_PARALLEL) -m 'not full' tests/$(SERVICE)
 
 # The randomized C tests run at their full size once, with gcc in check-c. `make asan` repeats that under sanitizers.
-# Chaos tests depend on real timers, such as election timeouts, so they run one at a time. The packaging tests compile
-# at a low priority, so they run in the background and use the CPU time that the other tests leave.
+# Chaos tests depend on real timers, such as election timeouts, so they run one at a time, and with nothing beside them.
 test-full: lint $(VENV)/.installed-test-full check-c $(if $(SERVICE),,docs) ## every test at its full size: adds check-c, docs, chaos, leaks, Celery, RQ and packaging
 	@tools/system-packages test
 	FASTCORE_SHORT=1 $(CEXT) check-unit VARIANT=release
 	FASTCORE_SHORT=1 $(CEXT) check VARIANT=asan
-	$(if $(SERVICE),true,$(PY) -m pytest tests/packaging) >build/packaging.log 2>&1 & status=0; \
+	status=0; \
 	$(PYTEST_PARALLEL) --ignore-glob '*/chaos/*' --ignore tests/packaging tests/$(SERVICE) || status=1; \
 	$(if $(CHAOS_TESTS),$(PY) -m pytest $(CHAOS_TESTS) || status=1;) \
-	wait $$! || status=1; cat build/packaging.log; exit $$status
+	$(if $(SERVICE),,$(PY) -m pytest tests/packaging || status=1;) \
+	exit $$status
 
 chaos: dev ## run the fault tests, and print the operations that were acknowledged, lost and duplicated
 	@tools/system-packages test

@@ -28,10 +28,8 @@ from tests.support.waiting import SECONDS, eventually
 
 PYPROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())
 SECRET = "0123456789abcdef" * 2
-BUILD_NICE = 10
-"""A build with a still lower priority could be starved while it holds a file system lock that a server needs."""
 BUILD_SECONDS = 2700
-"""The time limit of a test that calls `run_build`. A build progresses slowly until the other tests have finished."""
+"""The time limit of a test that calls `run_build`."""
 
 
 def run_checked(*command: str | Path, **options: Any) -> str:
@@ -42,11 +40,9 @@ def run_checked(*command: str | Path, **options: Any) -> str:
 
 
 def run_build(*command: str | Path, **options: Any) -> None:
-    """Run a long build at a low priority, and assert that it succeeds. `make test-full` runs other tests beside it."""
-    # Linux may divide the CPU among sessions first, and a process's nice value then counts only within its session.
-    script = f'echo {BUILD_NICE} 2>/dev/null >/proc/self/autogroup; exec nice -n {BUILD_NICE} "$@"'
+    """Run a long build, and assert that it succeeds. If the test times out, the build's compilers are killed too."""
     with subprocess.Popen(
-        ["sh", "-c", script, "sh", *map(str, command)],
+        [str(word) for word in command],
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         text=True,
