@@ -127,14 +127,13 @@ class KvCluster:
         return node
 
     def wait_until_balanced(self) -> None:
-        """Wait until leaders are evenly spread and all nodes agree on them. No leadership transfers follow after
-        that.
-        """
+        """Wait until the running nodes lead equal shares of the groups, and agree on that. No transfers follow."""
 
         def is_balanced() -> bool:
-            first, *others = [[group["leader"] for group in node.get("/cluster")["groups"]] for node in self.running]
-            leads = [first.count(number) for number in self.nodes]
-            return all(first) and all(other == first for other in others) and max(leads) - min(leads) <= 1
+            running = self.running
+            first, *others = [[group["leader"] for group in node.get("/cluster")["groups"]] for node in running]
+            leads = [first.count(number) for number, node in self.nodes.items() if node in running]
+            return sum(leads) == len(first) and all(other == first for other in others) and max(leads) - min(leads) <= 1
 
         eventually(is_balanced, "leaders are spread", 60)
 

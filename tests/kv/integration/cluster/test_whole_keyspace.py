@@ -135,6 +135,7 @@ def test_change_of_leaders_between_two_commands_fails_neither(tmp_path: Path) ->
             client.mset_nonatomic(dict.fromkeys(NAMES, 1))
             assert sorted(client.scan_iter(count=100)) == NAMES
         cluster.nodes[3].stop()
+        cluster.wait_until_balanced()  # The others may then even out its groups, which must not be during the scan.
         with connect(cluster.nodes[1]) as client:
             assert sorted(client.scan_iter(count=100)) == NAMES
     finally:
