@@ -1,6 +1,6 @@
 """The arithmetic of fc/shm/gcra.h, with all times in whole nanoseconds, which no float could express."""
 
-from libc.stdint cimport UINT64_MAX, uint64_t
+from libc.stdint cimport uint64_t
 
 from fastcore.limiter._limiter import result_from_ns
 
@@ -30,15 +30,10 @@ cdef class Gcra:
     def decide(self, tat, now_ns, cost):
         """Return the new state and the RateLimitResult."""
         cdef fc_gcra_result result
-        new = fc_gcra_decide(&self.quota, tat, now_ns, saturate(cost), &result)
+        new = fc_gcra_decide(&self.quota, tat, now_ns, cost, &result)
         return new, result_from_ns(**<object>result)
 
     def peek(self, tat, now_ns, cost):
         cdef fc_gcra_result result
-        fc_gcra_peek(&self.quota, tat, now_ns, saturate(cost), &result)
+        fc_gcra_peek(&self.quota, tat, now_ns, cost, &result)
         return result_from_ns(**<object>result)
-
-
-cdef uint64_t saturate(cost):
-    """Convert a cost as RateLimiter does."""
-    return cost if cost < 2**63 else UINT64_MAX

@@ -1,7 +1,7 @@
 """Property tests that compare RateLimiter with the exact arithmetic of tests/support/models/limiter.py."""
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from fastcore.limiter import Quota, RateLimiter, RateLimits
@@ -81,8 +81,9 @@ def test_requests_allowed_in_any_interval_never_exceed_burst_plus_rate_times_dur
     burst=st.integers(1, 2**64 - 1),
     tat=st.integers(0, 2**63 - 1),
     now=st.integers(0, 2**62 - 1),
-    cost=st.integers(0, 2**70),
+    cost=st.integers(0, 2**64 - 1),
 )
+@example(rate=2, period_ns=1, burst=2**63, tat=0, now=0, cost=2**63)
 def test_gcra_matches_model_for_extreme_values(
     rate: int, period_ns: int, burst: int, tat: int, now: int, cost: int
 ) -> None:
