@@ -90,6 +90,13 @@ static inline const server_command *as_server_command(const fc_command *c)
     return !c || c->run ? NULL : FC_CONTAINER_OF(c, server_command, c);
 }
 
+/* Returns whether `c`, which may be NULL, is SUBSCRIBE, PSUBSCRIBE or SSUBSCRIBE. */
+static inline bool is_subscription(const fc_command *c)
+{
+    const server_command *handler = as_server_command(c);
+    return handler && (handler->flags & CMD_PUBSUB_OK) && (handler->flags & CMD_READS_STATE);
+}
+
 /* Returns whether later requests may be admitted before this server command has run. */
 static inline bool is_batchable(const server_command *handler, const fc_slice *args)
 {

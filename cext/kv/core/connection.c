@@ -249,8 +249,9 @@ static size_t process_requests(client *c, const char *p, size_t n)
     kvs_start_timing(s);
     uint64_t slice_end_ns = s->timing.last_ns + SLICE_NS;
     while (at < n && !c->held && !c->closing) {
-        /* Yield to other clients once this client's time slice is used up. */
-        if (FC_UNLIKELY(s->timing.last_ns >= slice_end_ns)) {
+        /* Yield to other clients once this client's time slice is used up. A series of subscriptions is not split, or
+         * a later message could overtake its rest. It takes no longer than one request for all its channels. */
+        if (FC_UNLIKELY(s->timing.last_ns >= slice_end_ns) && !is_subscription(c->info.last_command)) {
             kvs_client_hold(c, HELD_SLICE);
             fc_loop_later(s->loop, &c->resume);
             break;

@@ -35,7 +35,7 @@ bool kvs_must_catch_up(client *c, const fc_command *command, const fc_slice *arg
     if (c->s->scripting || c->s->remote_script || is_plain_hello)
         return false;
     /* The subscriptions that have arrived during a barrier share it, because publishers wait for only one. */
-    bool subscribes = as_server_command(command)->flags & CMD_PUBSUB_OK;
+    bool subscribes = is_subscription(command);
     if (subscribes && c->pipeline.caught_up)
         c->pipeline.subscribed_ns = c->s->loop->now_ns;
     bool shares_barrier = subscribes && c->pipeline.subscribed_ns == c->s->loop->now_ns;

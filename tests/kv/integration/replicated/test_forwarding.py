@@ -354,3 +354,24 @@ def test_message_does_not_overtake_an_unconfirmed_subscription_on_a_follower(
             subscriber.disconnect()
     finally:
         follower.config_set("notify-keyspace-events", "")
+
+
+@pytest.mark.parametrize("index", [0, 1], ids=["leader", "follower"])
+def test_message_does_not_overtake_a_subscription_that_follows_a_slow_one(
+    nodes: Nodes, connect: Connect, index: int
+) -> None:
+    node = nodes[index]
+    channels = range(25_000)  # They outlast a time slice, and their confirmations do not fill the output buffer.
+    publisher = connect(node)
+    publisher.connect()
+    subscriber = connect(node)
+    slow = b"".join(subscriber.pack_command("SUBSCRIBE", *channels))
+    subscriber.send_packed_command([slow[:-1]])
+    eventually(lambda: any(int(each["qbuf"]) == len(slow) - 1 for each in node.client_list()), "the node has read it")
+
+    subscriber.send_packed_command([slow[-1:] + b"".join(subscriber.pack_command("SUBSCRIBE", "news"))])
+    publisher.send_command("PUBLISH", "news", "text")
+    publisher.read_response()
+    subscriber.send_command("PING")
+    received = [subscriber.read_response() for _ in range(len(channels) + 2)]
+    assert received[-1] == ["message", "news", "text"]
