@@ -56,12 +56,33 @@ static uint64_t next_snapshot_bytes(const shard *sh)
 /* Returns the bytes that writes may still take before those that add data are refused. It is negative after that. */
 static int64_t room(const disk_space *d) { return (int64_t)d->free - (int64_t)d->reserved; }
 
+static uint64_t releasing_bytes(const server *s)
+{
+    fc_wal_report log;
+    fc_kvserver_log_report(s, &log);
+    return log.releasing_bytes;
+}
+
+/* Returns the disk's free bytes, or -errno. They include the segments that the log is deleting, or the disk would seem
+ * full after a snapshot that has just made room. */
+static int64_t measure_free_bytes(const server *s)
+{
+    for (;;) {
+        uint64_t releasing = releasing_bytes(s);
+        int64_t free_bytes = fc_disk_free_bytes(s->disk);
+        if (free_bytes < 0)
+            return free_bytes;
+        if (releasing == releasing_bytes(s)) /* Otherwise, a segment that was deleted meanwhile may count twice. */
+            return free_bytes + (int64_t)releasing;
+    }
+}
+
 void kvs_disk_space_measure(server *s)
 {
     disk_space *d = &s->disk_space;
     if (!d->base_margin)
         return;
-    int64_t free_bytes = fc_disk_free_bytes(s->disk);
+    int64_t free_bytes = measure_free_bytes(s);
     if (free_bytes < 0) /* A disk that fails is reported by the log. */
         return;
     uint64_t snapshots = 0;

@@ -91,7 +91,7 @@ typedef struct snapshot_schedule {
 typedef struct disk_space {
     uint64_t base_margin; /* The margin of a node without keys. If it is 0, no space is reserved. */
     uint64_t margin;
-    uint64_t free;       /* Free space, including what a running snapshot has taken. */
+    uint64_t free;       /* Free space, including what a running snapshot has taken and the log is deleting. */
     uint64_t reserved;   /* The next snapshots of all shards, and the margin. */
     uint64_t unmeasured; /* Log entries that this node has proposed since the measurement. */
     bool is_short;       /* Snapshots start early. Always set if `is_full` is. */

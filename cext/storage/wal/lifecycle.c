@@ -149,6 +149,7 @@ void fc_wal_get_report(fc_wal *w, fc_wal_report *out)
     *out = w->report;
     out->first = w->segments_len ? w->segments[0].e.base : w->durable;
     out->end = w->durable;
+    out->releasing_bytes = wal_releasing_bytes(w);
     out->full = w->urgent_only || w->awaiting_space || wal_still_lacks_space(w) ||
                 (w->full && (!w->spare || (w->options.ballast && !w->ballast)));
     pthread_mutex_unlock(&w->lock);

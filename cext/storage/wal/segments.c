@@ -269,6 +269,14 @@ static bool is_obsolete(const fc_wal *w, size_t i)
     return end <= w->truncate_before && end <= w->durable;
 }
 
+uint64_t wal_releasing_bytes(const fc_wal *w)
+{
+    uint64_t bytes = 0;
+    for (size_t i = 0; is_obsolete(w, i + 1); i++)
+        bytes += w->segments[i].e.size;
+    return bytes;
+}
+
 static bool can_recycle_oldest(const fc_wal *w) { return w->segments[0].e.size == w->spare_target; }
 
 /* Return whether to recycle or delete the oldest segment now. Unless the disk is full, one obsolete segment is kept for

@@ -133,6 +133,8 @@ void wal_close_full_segments(fc_wal *w);
 int wal_maintain(fc_wal *w);
 /* Return whether segment maintenance is pending. REQUIRES: w->lock is held. */
 bool wal_needs_maintenance(const fc_wal *w);
+/* Return fc_wal_report.releasing_bytes. REQUIRES: w->lock is held. */
+uint64_t wal_releasing_bytes(const fc_wal *w);
 
 /* Functions defined in growth.c. REQUIRES: w->lock is held, or the log's threads have not started. */
 

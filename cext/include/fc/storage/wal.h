@@ -110,6 +110,8 @@ struct fc_wal_report {
     uint64_t appends, bytes, batches, syncs;
     uint64_t sync_ns_total, sync_ns_max;
     uint64_t sync_us[FC_WAL_SYNC_CELLS];
+    /* The size of the truncated segments that are about to be deleted, without the one that may be kept for reuse. */
+    uint64_t releasing_bytes;
     int error; /* The error that permanently failed the log, or 0. */
     /* The disk has no space for another segment. Appends without FC_WAL_URGENT fail, at the latest when the current
      * segment is full. */

@@ -118,6 +118,27 @@ static void test_wal_can_be_reopened_after_truncation_fails_to_remove_a_segment(
     fc_disk_close(disk);
 }
 
+static void test_report_predicts_the_space_that_truncation_frees(void)
+{
+    fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1, .capacity = 1 << 20});
+    fc_wal_pos last;
+    fc_wal *w = create_log(disk, 8, &last);
+    fc_wal_report report;
+    fc_wal_get_report(w, &report);
+    CHECK(report.releasing_bytes == 0);
+
+    fc_wal_truncate_before(w, last);
+    fc_wal_get_report(w, &report);
+    CHECK(report.releasing_bytes > 0);
+    int64_t predicted = fc_disk_free_bytes(disk) + (int64_t)report.releasing_bytes;
+    run_until_idle(w);
+    CHECK(fc_disk_free_bytes(disk) == predicted);
+    fc_wal_get_report(w, &report);
+    CHECK(report.releasing_bytes == 0);
+    CHECK(fc_wal_close(w) == 0);
+    fc_disk_close(disk);
+}
+
 /* After a failed directory sync, it is unknown which entries are durable. */
 static void test_failed_directory_sync_puts_the_log_in_failed_state(void)
 {
@@ -528,6 +549,7 @@ int main(void)
 {
     test_reader_of_recycled_segment_reports_truncation_not_corruption();
     test_wal_can_be_reopened_after_truncation_fails_to_remove_a_segment();
+    test_report_predicts_the_space_that_truncation_frees();
     test_failed_directory_sync_puts_the_log_in_failed_state();
     test_stale_handle_cannot_modify_log_after_simulated_crash();
     test_appends_resume_after_space_is_freed_externally();

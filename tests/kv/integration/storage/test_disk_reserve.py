@@ -12,6 +12,7 @@ import redis
 
 from fastcore_services.cli.kv.node_directory import bootstrap_nodes
 from tests.kv.support.cluster import KvCluster
+from tests.kv.support.drills import slow_disk
 from tests.kv.support.process import KvProcess
 from tests.support.small_disk import SmallDisk
 from tests.support.waiting import SECONDS, eventually
@@ -26,11 +27,12 @@ MODES = ["standalone", "replicated", "sharded"]
 class Store:
     """One node or three with default settings, each on its own small disk."""
 
-    def __init__(self, stack: contextlib.ExitStack, directory: Path, mode: str, disk_bytes: int):
+    def __init__(self, stack: contextlib.ExitStack, directory: Path, mode: str, disk_bytes: int, sync_ms: int = 0):
         self._stack = stack
         self._mode = mode
         if mode == "standalone":
-            self.nodes = [KvProcess(directory, start=False)]
+            environment = slow_disk(directory, sync_ms) if sync_ms else None
+            self.nodes = [KvProcess(directory, start=False, environment=environment)]
         else:
             cluster = KvCluster(directory, groups=16, replicated=mode == "replicated", small_log=False, start=False)
             self.nodes = list(cluster.nodes.values())
@@ -206,7 +208,8 @@ def test_overwriting_few_keys_does_not_fill_a_small_disk(
 
 
 def test_disk_is_reported_before_it_is_full(stack: contextlib.ExitStack, tmp_path: Path) -> None:
-    store = Store(stack, tmp_path, "standalone", 48 * MB)
+    # With slow syncs, writes arrive while the log still deletes its segments after the first snapshot.
+    store = Store(stack, tmp_path, "standalone", 48 * MB, sync_ms=5)
     (node,) = store.nodes
     node.wait_for_line("MB of the disk free")
     names = (f"key:{number}" for number in itertools.count())
