@@ -188,12 +188,13 @@ def write_and_delete_million_keys(cluster: Cluster) -> None:
 
 
 def run_ten_second_command(cluster: Cluster) -> None:
-    """Calibrate by the server's own timing, so that the command takes equally long on both clusters."""
+    """Calibrate by the server's own timing, so that both clusters are busy equally long, the trial included."""
     with cluster.find_primary(KEY).client() as client:
         client.zadd(KEY, {str(number): number for number in range(50_000)})
         client.zunion([KEY] * TRIAL_SETS)
         trial = next(entry for entry in client.slowlog_get() if entry["command"].startswith(b"ZUNION"))
-        assert len(client.zunion([KEY] * (TRIAL_SETS * 10 * MILLION // trial["duration"]))) == 50_000
+        remaining_sets = TRIAL_SETS * 10 * MILLION // trial["duration"] - TRIAL_SETS
+        assert len(client.zunion([KEY] * max(remaining_sets, 1))) == 50_000
     with connect_to_cluster(cluster) as client:
         client.delete(KEY)
 
