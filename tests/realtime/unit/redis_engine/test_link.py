@@ -8,7 +8,8 @@ import gevent
 import pytest
 import redis
 
-from fastcore_services.realtime.engine.base import EngineError
+from fastcore.resp import PushNotification
+from fastcore_services.realtime.engine.base import LEASE_SECONDS, EngineError
 from fastcore_services.realtime.engine.redis.link import Link
 from tests.support.waiting import SECONDS
 
@@ -66,3 +67,25 @@ def test_only_an_answered_probe_postpones_the_end_of_a_silent_connection(monkeyp
     link._on_probed(0, {})
     with pytest.raises(TimeoutError):
         gevent.sleep(SECONDS)
+
+
+def test_waiting_messages_are_not_delivered_after_the_worker_was_frozen(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The lease has ended by then, so the subscriber may have been revoked. No timer runs between two such messages."""
+    now = [0.0]
+    delivered = []
+
+    def deliver_and_freeze(link: Link, key: bytes, message: bytes) -> None:
+        delivered.append(message)
+        now[0] += LEASE_SECONDS
+
+    frames = [PushNotification([b"message", b"news", text]) for text in (b"public", b"secret")]
+    monkeypatch.setattr(f"{Link.__module__}.time", SimpleNamespace(monotonic=lambda: now[0]))
+    monkeypatch.setattr(f"{Link.__module__}.read_frames", lambda connection: frames)
+    link = Link("here", dict, 1, 10, MagicMock(on_message=deliver_and_freeze), needs_primary=False)
+    link.close()
+    try:
+        with pytest.raises(EngineError, match="stalled"):
+            link._read()
+    finally:
+        link._silence.close()
+    assert delivered == [b"public"]
