@@ -52,6 +52,7 @@ class Wsgi(Target):
         yield steps("c", request("*", "Connection: close", method="OPTIONS"), action=FIN), b"OPTIONS"
         yield steps("c", message("GET /generator HTTP/1.0", "Connection: keep-alive")), b"part 3"
         yield steps("c", request("/echo", CHUNKED), "not a chunk\r\n"), b" 400 "
+        yield steps("c", message("POST /falcon HTTP/1.1", "Host: a", "Content-Length: 9") + "cut", action=FIN), b""
         yield steps("c", request("/hello"), action=REPEAT), b"hello"
         yield steps("c", request("/unread", CHUNKED), CHUNKS, request("/hello")), b"hello"
         yield steps("c", request("/take_over", *UPGRADE), "ping"), b"PING"
